@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from random import Random
 
-from tests.http.bad_appends import BAD
+from tests.http.bad_appends import BAD_APPENDS
 
 JSON = (b"Content-Type", b"application/json")
 LINES = (b"Content-Type", b"application/x-ndjson")
@@ -142,7 +142,7 @@ def mutated(random: Random) -> Request:
 
 
 def _bad() -> Iterator[Request]:
-    for bad in BAD:
+    for bad in BAD_APPENDS:
         headers = tuple((name.encode(), value.encode()) for name, value in bad.headers.items())
         yield Request(bad.body, (), bad.query, headers)
 

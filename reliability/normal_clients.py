@@ -13,7 +13,7 @@ import time
 from dataclasses import asdict, dataclass, field
 
 from reliability.subprogram import stdin_closed_event
-from tests.http.raw import Answer, Connection
+from tests.http.raw import Connection, Response
 
 CLIENTS = 4
 RECONNECTING_CLIENTS = 2
@@ -100,7 +100,7 @@ def _body(number: int, count: int) -> bytes:
     return json.dumps({"message": f"normal {number} {count}"}).encode()
 
 
-def _record_failure(response: Answer, results: AppendResults) -> None:
+def _record_failure(response: Response, results: AppendResults) -> None:
     if response.status != 200:
         results.failed.append(f"{response.status} {response.body!r}")
 

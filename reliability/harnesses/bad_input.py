@@ -11,7 +11,7 @@ from random import Random
 from reliability.bodies import JSON, LINES, Request, all_requests, is_large, mutated, some_requests
 from reliability.harness import Counts, Harness, Violation
 from reliability.strict_json import NotStrictJson, messages_in, messages_in_lines, parse
-from tests.http.raw import Answer, Connection
+from tests.http.raw import Connection, Response
 from tests.support import scenarios
 from tests.support.cluster import MASTER, ProcessCluster, verify, wait_live
 from tests.support.waiting import wait_until
@@ -40,7 +40,7 @@ class _LogChecker:
         self.messages: list[str] = []
         self.counts: Counter[str] = Counter()
 
-    def send(self, node: str, request: Request) -> Answer:
+    def send(self, node: str, request: Request) -> Response:
         """Return the response to `request`, which must be complete and not a 5xx."""
         lines = [b"POST /logs%b HTTP/1.1" % request.query.encode(), b"Host: x"]
         lines += [b"%b: %b" % header for header in request.headers]
@@ -53,7 +53,7 @@ class _LogChecker:
             raise Violation(f"{node} answered {response} to {request}")
         return response
 
-    def stored_by(self, response: Answer) -> list[str]:
+    def stored_by(self, response: Response) -> list[str]:
         """Return the messages that a response reports as stored. A batch is read back."""
         value = parse(response.body)
         assert isinstance(value, dict), response
@@ -109,7 +109,7 @@ class _LogChecker:
             )
         return response.body
 
-    def _exchange(self, node: str, data: bytes, description: str) -> Answer:
+    def _exchange(self, node: str, data: bytes, description: str) -> Response:
         try:
             return self._request(node, data)
         except (EOFError, OSError, ValueError) as error:
@@ -117,7 +117,7 @@ class _LogChecker:
                 f"{node} sent no complete response ({error!r}) to {description}"
             ) from error
 
-    def _request(self, node: str, data: bytes) -> Answer:
+    def _request(self, node: str, data: bytes) -> Response:
         connection = self._connections.get(node)
         if connection is None:
             connection = Connection(self._cluster.node[node].port)
@@ -126,7 +126,7 @@ class _LogChecker:
             BrokenPipeError, ConnectionResetError
         ):  # the node may reject the request early
             connection.send(data)
-        response = connection.answer()
+        response = connection.read_response()
         if response.headers.get("connection") == "close":
             connection.socket.close()
             del self._connections[node]

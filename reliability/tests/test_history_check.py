@@ -10,11 +10,11 @@ from reliability.harness import Violation
 from reliability.history_check import FINDINGS_MAX, assert_guarantees_hold, assert_no_defects
 from reliability.recording import Recording, record_response
 from replog.history.records import AppendRecord
-from tests.history.made import Made
+from tests.history.builder import HistoryBuilder
 
 
 def test_checked_operations_are_counted(tmp_path: Path) -> None:
-    made = Made()
+    made = HistoryBuilder()
     made.append("a", id=1)
     made.read("a")
     made.disks("a", "a", "a")
@@ -25,7 +25,7 @@ def test_checked_operations_are_counted(tmp_path: Path) -> None:
 
 
 def test_violations_are_reported_by_line_up_to_a_limit(tmp_path: Path) -> None:
-    made = Made()
+    made = HistoryBuilder()
     for index in range(1, 10):
         made.append(f"{index}", id=index, w=1)
     made.read([f"{index}" for index in range(1, 10)])

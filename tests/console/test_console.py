@@ -1,7 +1,7 @@
-"""The page at /console in a real browser, on three real nodes.
+"""The console in a real browser, on three real nodes.
 
-NETWORK. The page's policy lets no text become a script, so Playwright's `wait_for_function` cannot
-be used; `wait_until` looks again instead.
+NETWORK. The page's Content-Security-Policy forbids evaluating text as a script, so Playwright's
+`wait_for_function` cannot be used. The tests poll with `wait_until` instead.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = needs("chromium")
 
-AWAY = re.compile("ERR_(CONNECTION_REFUSED|CONNECTION_RESET|EMPTY_RESPONSE)")
+KILLED_NODE_ERRORS = re.compile("ERR_(CONNECTION_REFUSED|CONNECTION_RESET|EMPTY_RESPONSE)")
 """Browser errors that a killed node causes, possibly in the middle of a response."""
 
 TALL_VIEWPORT = {"width": 1440, "height": 1100}
@@ -66,41 +66,44 @@ class Console:
         browser: Browser,
         url: str,
         *,
-        told: Callable[[], ClusterView] | None = None,
+        cluster_view: Callable[[], ClusterView] | None = None,
         **options: object,
     ) -> None:
-        """Open the console. If `told` is given, it supplies the responses to `GET /cluster`."""
+        """Open the console. If `cluster_view` is given, it supplies the responses to `GET
+        /cluster`.
+        """
         context = browser.new_context(**{"viewport": {"width": 1440, "height": 900}, **options})
         self.page: Page = context.new_page()
         self.requests: list[str] = []
-        self.complaints: list[str] = []
+        self.errors: list[str] = []
         self.page.add_init_script(HIDEABLE)
         self.page.on("request", lambda request: self.requests.append(request.url))
-        self.page.on("pageerror", lambda error: self.complaints.append(str(error)))
-        self.page.on("console", lambda message: self.complaints.append(message.text))
-        if told is not None:
+        self.page.on("pageerror", lambda error: self.errors.append(str(error)))
+        self.page.on("console", lambda message: self.errors.append(message.text))
+        if cluster_view is not None:
             self.page.route(
-                "**/cluster?*", lambda route: route.fulfill(body=msgspec.json.encode(told()))
+                "**/cluster?*",
+                lambda route: route.fulfill(body=msgspec.json.encode(cluster_view())),
             )
         self.page.goto(f"{url}/console")
 
-    def says(self, selector: str, pattern: str) -> str:
+    def wait_for_text(self, selector: str, pattern: str) -> str:
         """Wait until the text of `selector` matches `pattern`, and return it."""
 
-        def shown() -> str:
+        def current_text() -> str:
             return " ".join(self.page.locator(selector).all_inner_texts())
 
         wait_until(
-            lambda: re.search(pattern, shown()) is not None,
-            f"{selector} says {pattern}",
-            explain=lambda: f"{shown()}\n{self.page.inner_text('body')}\n{self.complaints}",
+            lambda: re.search(pattern, current_text()) is not None,
+            f"the text of {selector} matches {pattern}",
+            explain=lambda: f"{current_text()}\n{self.page.inner_text('body')}\n{self.errors}",
         )
-        return shown()
+        return current_text()
 
     def close(self) -> None:
         """Close the page, and assert that it logged no errors except for killed nodes."""
         self.page.context.close()
-        assert [text for text in self.complaints if AWAY.search(text) is None] == []
+        assert [text for text in self.errors if KILLED_NODE_ERRORS.search(text) is None] == []
 
 
 @pytest.fixture(scope="module")
@@ -130,15 +133,15 @@ def own_cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
         yield started
 
 
-def place(cluster: ProcessCluster, node: str) -> int:
+def column_number(cluster: ProcessCluster, node: str) -> int:
     """Return the number of a node's column. Columns are sorted by port."""
-    ports = sorted(one.port for one in cluster.node.values())
+    ports = sorted(item.port for item in cluster.node.values())
     return ports.index(cluster.node[node].port) + 1
 
 
 def name(cluster: ProcessCluster, node: str) -> str:
     """Return the letter by which the page names a node."""
-    return "ABC"[place(cluster, node) - 1]
+    return "ABC"[column_number(cluster, node) - 1]
 
 
 @pytest.mark.slow
@@ -147,25 +150,25 @@ def test_delayed_secondary_is_reported_and_an_append_that_needs_it_waits(
 ) -> None:
     console = Console(browser, cluster.url(S1))  # a secondary, which forwards requests
     page, slow = console.page, name(cluster, S2)
-    console.says("#health", "The cluster is healthy")
+    console.wait_for_text("#health", "The cluster is healthy")
     slider = page.get_by_label(f"Delay of {slow}")
-    with page.expect_request("**/delay?*") as asked:
+    with page.expect_request("**/delay?*") as requests:
         slider.press("ArrowRight")
-    assert asked.value.post_data_json["for"] == 20, "it ends by itself once the page is closed"
+    assert requests.value.post_data_json["for"] == 20, "the delay expires after the page is closed"
     for _ in range(5):
         slider.press("ArrowRight")
-    console.says("#events", f"{slow} is delayed by 2 s")
+    console.wait_for_text("#events", f"{slow} is delayed by 2 s")
     page.select_option("#append-rate", "4")
     page.click("#append .primary")
-    console.says("#health", f"^{slow} is [12] s behind. w=3 waits for it, w=2 does not")
-    console.says("#concern", r"2 nodes\s+≈ [\d.]+ ms\s+all 3\s+≈ 2\.\d s")
-    console.says("#legend", f"{slow} 2\\.\\d s")
-    on_their_way = page.locator("#arcs > .dot:not(.ack)")
-    wait_until(lambda: on_their_way.count() > 5, "batches creep to the slow copy")
-    column = place(cluster, S2) - 1
+    console.wait_for_text("#health", f"^{slow} is [12] s behind. w=3 waits for it, w=2 does not")
+    console.wait_for_text("#concern", r"2 nodes\s+≈ [\d.]+ ms\s+all 3\s+≈ 2\.\d s")
+    console.wait_for_text("#legend", f"{slow} 2\\.\\d s")
+    moving_dots = page.locator("#arcs > .dot:not(.ack)")
+    wait_until(lambda: moving_dots.count() > 5, "batches move slowly towards the delayed secondary")
+    column = column_number(cluster, S2) - 1
     state, gap = page.evaluate(
-        "place => [document.querySelectorAll('.state')[place].textContent,"
-        " document.querySelector('#gaps').children[place].textContent]",
+        "index => [document.querySelectorAll('.state')[index].textContent,"
+        " document.querySelector('#gaps').children[index].textContent]",
         column,
     )
     assert state.split()[0] == gap.split()[0] != "0", (state, gap)
@@ -174,27 +177,27 @@ def test_delayed_secondary_is_reported_and_an_append_that_needs_it_waits(
     page.locator("#concern label").last.click()
     page.fill("#message", "needs all")
     page.press("#message", "Enter")
-    console.says("#response", r"Waiting for 3 of 3(?s:.)*waiting")
-    console.says("#response", r"Stored as entry \d+, after [23]\.\d s")
+    console.wait_for_text("#response", r"Waiting for 3 of 3(?s:.)*waiting")
+    console.wait_for_text("#response", r"Stored as entry \d+, after [23]\.\d s")
     slider.press("Home")
-    console.says("#events", f"{slow} is no longer delayed")
-    console.says("#health", "The cluster is healthy. 3 nodes have the same .* with hash")
+    console.wait_for_text("#events", f"{slow} is no longer delayed")
+    console.wait_for_text("#health", "The cluster is healthy. 3 nodes have the same .* with hash")
     console.close()
 
 
 def test_delay_slider_keeps_its_last_position_if_moved_during_a_request(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
-    console, asked = Console(browser, cluster.url(MASTER)), []
+    console, requests = Console(browser, cluster.url(MASTER)), []
     page = console.page
-    page.route("**/delay?*", asked.append)
+    page.route("**/delay?*", requests.append)
     slider = page.get_by_label(f"Delay of {name(cluster, S2)}")
     with page.expect_request("**/delay?*"):
         slider.press("ArrowRight")
     slider.press("ArrowRight")
     slider.press("ArrowRight")
     with page.expect_request("**/delay?*") as last:
-        asked[0].fulfill(body="{}")
+        requests[0].fulfill(body="{}")
     page.wait_for_timeout(1000)  # polls meanwhile still report the old delay
     assert last.value.post_data_json["seconds"] == 0.25
     assert slider.input_value() == "3"
@@ -207,31 +210,33 @@ def test_killed_node_is_shown_as_down_and_its_console_switches_to_another_node(
 ) -> None:
     scenarios.append(cluster, "on every disk", w="all")
     console, own = Console(browser, cluster.url(MASTER)), Console(browser, cluster.url(S2))
-    lost = name(cluster, S2)
-    console.says("#health", "The cluster is healthy")
-    own.says("#health", "The cluster is healthy")
+    killed = name(cluster, S2)
+    console.wait_for_text("#health", "The cluster is healthy")
+    own.wait_for_text("#health", "The cluster is healthy")
     own.page.focus("#message")
     cluster.kill(S2)
-    console.says("#health", f"^{lost} is down. w=3 waits until it is back, w=2 does not")
-    own.says("#health", rf"^{lost} is unreachable. The page was last updated at \d\d:\d\d:\d\d")
+    console.wait_for_text("#health", f"^{killed} is down. w=3 waits until it is back, w=2 does not")
+    own.wait_for_text(
+        "#health", rf"^{killed} is unreachable. The page was last updated at \d\d:\d\d:\d\d"
+    )
     link = own.page.get_by_role("link", name="the console of ")
-    assert link.get_attribute("href") in {f"{cluster.url(one)}/console" for one in (MASTER, S1)}
+    assert link.get_attribute("href") in {f"{cluster.url(item)}/console" for item in (MASTER, S1)}
     own.page.keyboard.press("Shift+Tab")  # the page stays while an input has the focus
     own.page.wait_for_url(lambda url: not url.startswith(cluster.url(S2)))
-    own.says("#health", f"^{lost} is down. w=3 waits until it is back, w=2 does not")
-    console.says("#concern", r"all 3\s+waits")
-    scenarios.append(cluster, "while one is away", w=2)
-    console.says(".node.unreachable .state", "down, 1 behind")
+    own.wait_for_text("#health", f"^{killed} is down. w=3 waits until it is back, w=2 does not")
+    console.wait_for_text("#concern", r"all 3\s+waits")
+    scenarios.append(cluster, "while one node is down", w=2)
+    console.wait_for_text(".node.unreachable .state", "down, 1 behind")
     console.page.reload()
-    console.says(f".row > :nth-child({place(cluster, S2)})", r"\d+\s*✓")
-    console.says("#events", rf"^[\d:]+\s+{lost} is lagging")
+    console.wait_for_text(f".row > :nth-child({column_number(cluster, S2)})", r"\d+\s*✓")
+    console.wait_for_text("#events", rf"^[\d:]+\s+{killed} is lagging")
     cluster.start(S2)
     head = call("GET", f"{cluster.url(MASTER)}/health").json()["head"]
     for page in (console, own):
-        page.says(
+        page.wait_for_text(
             "#health", f"The cluster is healthy. 3 nodes have the same .* with hash {head[:8]}"
         )
-        page.says("#events", rf"{lost} has caught up 1 entry in \d+\.\d s")
+        page.wait_for_text("#events", rf"{killed} has caught up 1 entry in \d+\.\d s")
         page.close()
 
 
@@ -240,17 +245,17 @@ def test_html_in_a_message_is_shown_as_text(cluster: ProcessCluster, browser: Br
     number = append_to(cluster, message[:100], message)
     console = Console(browser, cluster.url(S1))
     page = console.page
-    console.says("#log", re.escape(message))
-    console.says("#topics", re.escape(message[:100]))
+    console.wait_for_text("#log", re.escape(message))
+    console.wait_for_text("#topics", re.escape(message[:100]))
     page.fill("#find", str(number))
     page.press("#find", "Enter")
-    console.says("#entry", f"Entry {number}, on disk on every node")
+    console.wait_for_text("#entry", f"Entry {number}, on disk on every node")
     assert page.inner_text("#entry pre") == message
-    console.says("#entry", f"Batch {number} to {number}, hash [0-9a-f]{{64}}")
+    console.wait_for_text("#entry", f"Batch {number} to {number}, hash [0-9a-f]{{64}}")
     assert page.inner_text("#entry .topic") == f"Topic {message[:100]}"
     page.fill("#find", "<B>BOLD")
     page.press("#find", "Enter")
-    console.says("#toolbar", "^1 found in the last")
+    console.wait_for_text("#toolbar", "^1 found in the last")
     page.fill("#message", message)
     assert json.dumps(message) in page.inner_text("#code")
     assert page.locator("#cluster img, #cluster script, #append img, pre b, bdi b").count() == 0
@@ -260,9 +265,9 @@ def test_html_in_a_message_is_shown_as_text(cluster: ProcessCluster, browser: Br
 def append_to(cluster: ProcessCluster, topic: str, *messages: str) -> int:
     """Append to a topic, on every node, and return the last id."""
     batch = json.dumps([{"message": message, "topic": topic} for message in messages])
-    answer = call("POST", f"{cluster.url(MASTER)}/logs?w=all", body=batch)
-    assert answer.is_success, answer.text
-    return int(answer.json()["last"])
+    response = call("POST", f"{cluster.url(MASTER)}/logs?w=all", body=batch)
+    assert response.is_success, response.text
+    return int(response.json()["last"])
 
 
 def lines(page: Page) -> list[str]:
@@ -289,19 +294,19 @@ def test_topic_filter_follows_new_entries_and_works_by_keyboard(
             explain=lambda: str(lines(page)),
         )
 
-    console.says("#topics", r"order-17 31(?s:.)*order-18 30")
+    console.wait_for_text("#topics", r"order-17 31(?s:.)*order-18 30")
     shows("cancelled", "cancelled")
     button = page.get_by_role("button", name="order-17 31")
     button.press("Enter")
     shows("paid", *["ordered"] * 20)
     assert button.get_attribute("aria-pressed") == "true"
-    console.says("#announcer", "^The log shows the topic order-17$")
+    console.wait_for_text("#announcer", "^The log shows the topic order-17$")
     append_to(cluster, "order-18", "not shown")
     shipped = append_to(cluster, "order-17", "shipped")
     shows("shipped", "paid", "ordered")
     page.focus("#log")
     page.keyboard.press("ArrowDown")
-    console.says("#entry", f"Entry {shipped}, ")
+    console.wait_for_text("#entry", f"Entry {shipped}, ")
     append_to(cluster, "order-17", "returned")
     page.keyboard.press("End")
     shows("returned", "shipped", "paid")
@@ -318,23 +323,23 @@ def test_consumers_show_their_lag_and_failed_entries(
     run = call("POST", url, body=json.dumps({"holder": "h1", "handled_id": last - 2})).json()
     console = Console(browser, cluster.url(S1))
     page = console.page
-    console.says("#consumers", "^mailer 2$")
+    console.wait_for_text("#consumers", "^mailer 2$")
     page.get_by_role("img", name="Offset of mailer").wait_for()
     assert re.search(r"mail\s*welcome$", page.inner_text(".row:has(u) .master"))
     failed = {"lease": run["lease"], "failed": {last - 1: "no such address"}}
-    answer = call("PUT", url, body=json.dumps(failed | {"handled_id": last - 1}))
-    assert answer.is_success, answer.text
-    console.says("#consumers", "^mailer 1, 1 failed$")
+    response = call("PUT", url, body=json.dumps(failed | {"handled_id": last - 1}))
+    assert response.is_success, response.text
+    console.wait_for_text("#consumers", "^mailer 1, 1 failed$")
     button = page.get_by_role("button", name="mailer")
     button.press("Enter")
-    console.says("#consumers p", f"^Entry {last - 1}: no such address$")
-    console.says("#announcer", "no such address")
+    console.wait_for_text("#consumers p", f"^Entry {last - 1}: no such address$")
+    console.wait_for_text("#announcer", "no such address")
     button.press("Enter")
     assert page.inner_text("#consumers p") == ""
     call("DELETE", url)
     page.focus("#log")
     wait_until(lambda: page.is_hidden("#consumers"), "a deleted consumer is gone")
-    wait_until(lambda: page.locator(".row u").count() == 0, "nor is its place marked")
+    wait_until(lambda: page.locator(".row u").count() == 0, "the consumer's offset marker is gone")
     console.close()
 
 
@@ -346,10 +351,10 @@ def test_a_topic_is_found_by_its_name_and_read_back_to_its_first_entry(
     append_to(cluster, "returns", "new", "newer")
     console = Console(browser, cluster.url(S2))
     page = console.page
-    console.says("#health", "The cluster is healthy")
+    console.wait_for_text("#health", "The cluster is healthy")
     page.fill("#find", '"returns"')
     page.press("#find", "Enter")
-    console.says("#toolbar", "1 found in the last")
+    console.wait_for_text("#toolbar", "1 found in the last")
     page.fill("#find", "returns")
     page.press("#find", "Enter")
     wait_until(lambda: lines(page)[:3] == ["newer", "new", "old"], "the topic is shown")
@@ -362,11 +367,11 @@ def test_a_topic_is_found_by_its_name_and_read_back_to_its_first_entry(
     wait_until(is_at_the_first, "the first entry of the topic is shown")
     page.keyboard.press("End")
     page.fill("#find", "")
-    console.says("#toolbar", "Entries, newest first")
+    console.wait_for_text("#toolbar", "Entries, newest first")
     console.close()
 
 
-def test_a_topic_is_followed_on_after_its_entries_were_trimmed(
+def test_topic_view_keeps_following_after_its_entries_were_trimmed(
     tmp_path: Path, browser: Browser
 ) -> None:
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
@@ -376,19 +381,19 @@ def test_a_topic_is_followed_on_after_its_entries_were_trimmed(
         console = Console(browser, cluster.url(MASTER))
         page = console.page
         page.get_by_role("button", name="quiet").click()
-        console.says("#log", "old")
+        console.wait_for_text("#log", "old")
         held = []
         page.route("**/logs?topic=quiet*", lambda route, _: held.append(route), times=1)
         for _ in range(20):
             last = append_to(cluster, "busy", *["x" * 1000] * 50)
         # Playwright runs the route handler only during one of its own calls.
         wait_until(lambda: bool(page.title() and held), "the page polls the topic")
-        done = replog("trim", "--to", str(last), "--yes", "--url", cluster.url(MASTER))
-        assert done.returncode == 0, done.stderr
+        result = replog("trim", "--to", str(last), "--yes", "--url", cluster.url(MASTER))
+        assert result.returncode == 0, result.stderr
         held[0].continue_()  # this request was made before the trim and arrives after it
         wait_until(lambda: "old" not in page.inner_text("#log"), "the old entry is gone")
         append_to(cluster, "quiet", "new")
-        wait_until(lambda: lines(page) == ["new"], "the topic goes on")
+        wait_until(lambda: lines(page) == ["new"], "the topic view shows the new entry")
         console.close()
 
 
@@ -399,19 +404,19 @@ def test_log_can_be_paused_and_navigated_by_keyboard(
         last = scenarios.append(cluster, f"line {number}", w=1)
     console = Console(browser, cluster.url(MASTER), viewport=TALL_VIEWPORT)
     page = console.page
-    console.says("#log", "line 39")
+    console.wait_for_text("#log", "line 39")
     page.focus("#log")
     page.keyboard.press("ArrowDown")
-    console.says("#entry", f"Entry {last}, ")
-    console.says("#toolbar", f"^Paused at entry {last}\\s+Follow")
+    console.wait_for_text("#entry", f"Entry {last}, ")
+    console.wait_for_text("#toolbar", f"^Paused at entry {last}\\s+Follow")
     scenarios.append(cluster, "comes meanwhile", w="all")
-    console.says("#toolbar", f"^Paused at entry {last}, 1 newer above")
+    console.wait_for_text("#toolbar", f"^Paused at entry {last}, 1 newer above")
     # How far a page goes depends on the log's height, which changes when the topics appear.
     page.keyboard.press("PageDown")
-    console.says("#entry", r"^Entry (?s:.)*line [12]\d\b")
-    console.says("#toolbar", r"^Paused at entry \d+, ([2-9]|\d\d) newer above")
+    console.wait_for_text("#entry", r"^Entry (?s:.)*line [12]\d\b")
+    console.wait_for_text("#toolbar", r"^Paused at entry \d+, ([2-9]|\d\d) newer above")
     page.keyboard.press("End")
-    console.says("#log", "comes meanwhile")
+    console.wait_for_text("#log", "comes meanwhile")
     assert page.is_hidden("#entry")
     console.close()
 
@@ -425,7 +430,7 @@ def test_log_on_a_scrolling_page_takes_wheel_and_touch_only_while_paused(
         browser, cluster.url(MASTER), viewport={"width": 800, "height": 700}, has_touch=True
     )
     page = console.page
-    console.says("#log", "line 39")
+    console.wait_for_text("#log", "line 39")
     session = page.context.new_cdp_session(page)
 
     def wheel() -> None:
@@ -444,11 +449,11 @@ def test_log_on_a_scrolling_page_takes_wheel_and_touch_only_while_paused(
 
     for move in (wheel, swipe):
         page.click("#follow")
-        console.says("#toolbar", f"Paused at entry {last}")
+        console.wait_for_text("#toolbar", f"Paused at entry {last}")
         move()
-        console.says("#toolbar", r"Paused at entry \d+, [1-9]\d* newer above")
+        console.wait_for_text("#toolbar", r"Paused at entry \d+, [1-9]\d* newer above")
         page.click("#follow")
-        console.says("#toolbar", "newest first")
+        console.wait_for_text("#toolbar", "newest first")
     assert scrolled() == 0
     wheel()
     wait_until(lambda: scrolled() == 72, "the wheel scrolls the page")
@@ -466,7 +471,7 @@ def test_each_equivalent_command_performs_the_same_append(
     message, topic = """it's "5 %" of $HOME \\n in Łódź""", """it's "one" $topic"""
     console = Console(browser, cluster.url(S1))
     page = console.page
-    console.says("#health", "The cluster is healthy")
+    console.wait_for_text("#health", "The cluster is healthy")
     page.fill("#message", message)
     page.fill("#topic", topic)
     before = int(call("GET", f"{cluster.url(MASTER)}/health").json()["last_id"])
@@ -480,7 +485,7 @@ def test_each_equivalent_command_performs_the_same_append(
         command = [*run[:-1], run[-1].replace("{}", line)]
         subprocess.run(command, check=True, capture_output=True, env=clean_environment())
     page.press("#message", "Enter")
-    console.says("#response", f"Stored as entry {before + 4:,}, after")
+    console.wait_for_text("#response", f"Stored as entry {before + 4:,}, after")
     entries = call("GET", f"{cluster.url(MASTER)}/logs?topic=*&from={before + 1}").json()
     assert [(entry["message"], entry["topic"]) for entry in entries] == [(message, topic)] * 4
     console.close()
@@ -493,35 +498,35 @@ def test_page_uses_little_cpu_under_load_and_sends_no_requests_while_hidden(
     url = own_cluster.url(MASTER)
     console = Console(browser, url)
     page = console.page
-    console.says("#health", "The cluster is healthy")
+    console.wait_for_text("#health", "The cluster is healthy")
     session = page.context.new_cdp_session(page)
     session.send(
         "Performance.enable", {"timeDomain": "threadTicks"}
     )  # CPU time of this thread only
 
     def busy_s() -> float:
-        """Count all tasks: the page draws behind an `await`, which ScriptDuration leaves out."""
+        """Count all tasks: the page draws after an `await`, which ScriptDuration leaves out."""
         metrics = session.send("Performance.getMetrics")["metrics"]
-        return next(one["value"] for one in metrics if one["name"] == "TaskDuration")
+        return next(item["value"] for item in metrics if item["name"] == "TaskDuration")
 
-    def assert_calm() -> None:
-        began, before, asked = time.monotonic(), busy_s(), len(console.requests)
+    def assert_low_load() -> None:
+        started_at, before, request_count = time.monotonic(), busy_s(), len(console.requests)
         batch = json.dumps([{"message": "x", "topic": "busy"}] * 200)
-        while (elapsed_s := time.monotonic() - began) < 3:
+        while (elapsed_s := time.monotonic() - started_at) < 3:
             assert call("POST", f"{url}/logs?w=1", body=batch).is_success
-        assert busy_s() - before < 0.12 * elapsed_s  # three times what it takes
-        assert len(console.requests) - asked <= 4 * elapsed_s + 1
+        assert busy_s() - before < 0.12 * elapsed_s  # three times the measured CPU time
+        assert len(console.requests) - request_count <= 4 * elapsed_s + 1
 
-    assert_calm()
-    console.says("#toolbar", r"Each row represents [\d,]+ entries")
+    assert_low_load()
+    console.wait_for_text("#toolbar", r"Each row represents [\d,]+ entries")
     page.fill("#find", "busy")
     page.press("#find", "Enter")
-    console.says("#toolbar", "Entries of this topic")
-    assert_calm()
+    console.wait_for_text("#toolbar", "Entries of this topic")
+    assert_low_load()
     page.evaluate("window.isHidden = true")
-    wait_until(lambda: is_quiet(console), "a hidden page asks nothing")
+    wait_until(lambda: is_quiet(console), "a hidden page sends no requests")
     page.evaluate("window.isHidden = false; document.dispatchEvent(new Event('visibilitychange'))")
-    wait_until(lambda: not is_quiet(console), "a page that is seen again goes on")
+    wait_until(lambda: not is_quiet(console), "a page that is visible again resumes polling")
     console.close()
 
 
@@ -539,7 +544,7 @@ def test_the_page_fits_every_width_and_is_accessible_in_light_and_in_dark(
 ) -> None:
     console = Console(browser, cluster.url(MASTER))
     page = console.page
-    console.says("#health", "The cluster is healthy")
+    console.wait_for_text("#health", "The cluster is healthy")
     topics = [f"{number} {'long' * 40}" for number in range(12)]
     listed = json.dumps([{"topic": topic, "count": 300, "last_id": 300} for topic in topics])
     page.route("**/topics?*", lambda route: route.fulfill(body=listed))
@@ -554,17 +559,17 @@ def test_the_page_fits_every_width_and_is_accessible_in_light_and_in_dark(
         page.fill("#find", "7")
         return page.locator("#topic-suggestions option").count() == 12
 
-    wait_until(are_offered, "so many topics are offered in the search field")
-    wait_until(lambda: page.is_hidden("#topics"), "and there alone")
+    wait_until(are_offered, "the search field suggests the topics")
+    wait_until(lambda: page.is_hidden("#topics"), "the topic list is hidden")
     page.fill("#find", topics[7])
     page.press("#find", "Enter")
-    console.says("#topics", "^7 long")
-    console.says("#toolbar", "of this topic")
+    console.wait_for_text("#topics", "^7 long")
+    console.wait_for_text("#toolbar", "of this topic")
     page.locator(".row:visible").first.click()
-    console.says("#entry", "Entry")
-    console.says("#consumers", "1 failed")
+    console.wait_for_text("#entry", "Entry")
+    console.wait_for_text("#consumers", "1 failed")
     page.click("#consumers button")
-    console.says("#consumers p", "longlong")
+    console.wait_for_text("#consumers p", "longlong")
     for width, scheme in ((360, "light"), (800, "dark"), (1440, "light"), (2560, "dark")):
         assert_fits(page, width)
         assert_accessible(page, scheme)
@@ -583,7 +588,7 @@ def assert_accessible(page: Page, scheme: str) -> None:
     assert found.violations_count == 0, f"{page.viewport_size}, {scheme}: {found.generate_report()}"
 
 
-def view_of(url: str, last_id: int, **changed: object) -> NodeView:
+def node_view(url: str, last_id: int, **changed: object) -> NodeView:
     """Return the view of a healthy secondary, with `changed` applied."""
     newest = range(max(1, last_id - 50), last_id + 1)
     view = NodeView(
@@ -605,7 +610,7 @@ def view_of(url: str, last_id: int, **changed: object) -> NodeView:
     return structs.replace(view, **changed)
 
 
-def view_with(*nodes: NodeView) -> ClusterView:
+def cluster_view_of(*nodes: NodeView) -> ClusterView:
     """Return a cluster view for a user with all roles."""
     return ClusterView(nodes, rights=tuple(Right))
 
@@ -618,21 +623,21 @@ def test_layout_fits_many_nodes_large_ids_and_long_names(
 
     def view(nodes: int, last_id: int) -> ClusterView:
         first, *others = [f"https://node-{number}.{domain}" for number in range(nodes)]
-        master = view_of(first, last_id, role="master", is_self=True)
-        return view_with(master, *(view_of(url, last_id) for url in others))
+        master = node_view(first, last_id, role="master", is_self=True)
+        return cluster_view_of(master, *(node_view(url, last_id) for url in others))
 
     views = [view(1, 0)]
-    console = Console(browser, cluster.url(MASTER), told=lambda: views[-1])
-    for nodes, last_id, verdict in (
+    console = Console(browser, cluster.url(MASTER), cluster_view=lambda: views[-1])
+    for nodes, last_id, summary in (
         (1, 0, "The log is empty"),
         (2, 7, "2 nodes have the same 7 entries"),
         (9, 10_000_000, "9 nodes have the same 10,000,000 entries"),
     ):
         views.append(view(nodes, last_id))
         console.page.reload()
-        console.says("#health", f"The cluster is healthy. {verdict}")
+        console.wait_for_text("#health", f"The cluster is healthy. {summary}")
         if last_id:
-            console.says("#log", f"{last_id:,}\\s*order {last_id} paid")
+            console.wait_for_text("#log", f"{last_id:,}\\s*order {last_id} paid")
         assert console.page.locator("#nodes .node").count() == nodes
         for width in (360, 1440):
             assert_fits(console.page, width)
@@ -644,28 +649,31 @@ def test_layout_fits_many_nodes_large_ids_and_long_names(
 def test_header_reports_a_node_that_is_catching_up_or_has_a_full_disk(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
-    master, copy = (f"http://127.0.0.1:{port}" for port in (8000, 8001))
+    master, secondary = (f"http://127.0.0.1:{port}" for port in (8000, 8001))
     now = 1_766_270_000_000
 
     def view(kind: str, seq: int, **changed: object) -> ClusterView:
-        nodes = view_of(master, 900, role="master", is_self=True), view_of(copy, 900, **changed)
-        event = Happening(seq, "2025-12-20T22:33:20Z", copy, kind)
-        return structs.replace(view_with(*nodes), events=(event,))
+        nodes = (
+            node_view(master, 900, role="master", is_self=True),
+            node_view(secondary, 900, **changed),
+        )
+        event = Happening(seq, "2025-12-20T22:33:20Z", secondary, kind)
+        return structs.replace(cluster_view_of(*nodes), events=(event,))
 
     views = [view("link-lost", now, is_up=False, lag=500, late_ms=9000)]
-    console = Console(browser, cluster.url(MASTER), told=lambda: views[-1])
-    console.says("#health", "^B is unreachable")
+    console = Console(browser, cluster.url(MASTER), cluster_view=lambda: views[-1])
+    console.wait_for_text("#health", "^B is unreachable")
     for scheme in ("light", "dark"):
         assert_accessible(console.page, scheme)
     views.append(view("link-up", now + 1, lag=400, late_ms=9000))
-    console.says("#health", "^B is catching up. 400 entries remaining")
+    console.wait_for_text("#health", "^B is catching up. 400 entries remaining")
     for scheme in ("light", "dark"):
         assert_accessible(console.page, scheme)
     views.append(view("caught-up", now + 2))
-    console.says("#health", "^The cluster is healthy")
+    console.wait_for_text("#health", "^The cluster is healthy")
     views.append(view("disk-full", now - 3000, status="disk-full"))  # its clock is slow
-    console.says("#health", "^B has a full disk")
-    console.says("#events", r"^[\d:]+\s+B has caught up(?s:.)*B has a full disk")
+    console.wait_for_text("#health", "^B has a full disk")
+    console.wait_for_text("#events", r"^[\d:]+\s+B has caught up(?s:.)*B has a full disk")
     console.close()
 
 
@@ -676,24 +684,26 @@ def test_latency_estimates_assume_a_quorum_with_failover(
 
     def view(role: str, *slow: str, **changed: object) -> ClusterView:
         late = {"lag": 5, "late_ms": 3000, "delay_s": 3.0}
-        chief = view_of(first, 9, role=role, is_self=True, voters=3, link=None, **changed)
-        copies = (view_of(url, 9, voters=3, **(late if url in slow else {})) for url in others)
-        return view_with(chief, *copies)
+        leader = node_view(first, 9, role=role, is_self=True, voters=3, link=None, **changed)
+        secondaries = (
+            node_view(url, 9, voters=3, **(late if url in slow else {})) for url in others
+        )
+        return cluster_view_of(leader, *secondaries)
 
     views = [view("candidate", votes=1)]
-    console = Console(browser, cluster.url(MASTER), told=lambda: views[-1])
-    console.says("#health", "^Election in progress. A has 1 of 3 votes")
-    console.says(".node .facts", r"^epoch 1, 1 vote\s*$")
+    console = Console(browser, cluster.url(MASTER), cluster_view=lambda: views[-1])
+    console.wait_for_text("#health", "^Election in progress. A has 1 of 3 votes")
+    console.wait_for_text(".node .facts", r"^epoch 1, 1 vote\s*$")
     views.append(view("master", others[1]))
-    console.says("#health", "^C is 3 s behind. w=3 waits for it, w=2 does not")
+    console.wait_for_text("#health", "^C is 3 s behind. w=3 waits for it, w=2 does not")
     views.append(view("master", *others))
-    console.says("#health", "^B and C are 3 s behind. Every append waits for them")
-    console.says("#concern", r"^\s*majority, 2\s+≈ 3.0 s\s+all 3\s+≈ 3.0 s")
+    console.wait_for_text("#health", "^B and C are 3 s behind. Every append waits for them")
+    console.wait_for_text("#concern", r"^\s*majority, 2\s+≈ 3.0 s\s+all 3\s+≈ 3.0 s")
     console.close()
 
 
 def column(cluster: ProcessCluster, node: str) -> str:
-    return f".node:nth-child({place(cluster, node)})"
+    return f".node:nth-child({column_number(cluster, node)})"
 
 
 def test_master_column_moves_after_a_take_over(tmp_path: Path, browser: Browser) -> None:
@@ -701,17 +711,17 @@ def test_master_column_moves_after_a_take_over(tmp_path: Path, browser: Browser)
         cluster.start_all()
         scenarios.wait_linked(cluster)
         console = Console(browser, cluster.url(S2))
-        console.says(column(cluster, MASTER), f"^Master\\s+:{cluster.node[MASTER].port}")
+        console.wait_for_text(column(cluster, MASTER), f"^Master\\s+:{cluster.node[MASTER].port}")
         cluster.kill(MASTER)
-        console.says("#health", "No master is reachable")
+        console.wait_for_text("#health", "No master is reachable")
         cluster.stop(S1)
-        heir = Node(S1, tmp_path, cluster.node[S1].port, role="master")
-        heir.options = ("--secondary", cluster.url(S2), "--secondary", cluster.url(MASTER))
-        cluster.node[S1] = heir
-        heir.start("--take-over")
+        new_master = Node(S1, tmp_path, cluster.node[S1].port, role="master")
+        new_master.options = ("--secondary", cluster.url(S2), "--secondary", cluster.url(MASTER))
+        cluster.node[S1] = new_master
+        new_master.start("--take-over")
         wait_live(cluster, S1)
-        console.says(column(cluster, S1), f"^Master\\s+:{heir.port}")
-        console.says(column(cluster, MASTER), "down")
+        console.wait_for_text(column(cluster, S1), f"^Master\\s+:{new_master.port}")
+        console.wait_for_text(column(cluster, MASTER), "down")
         console.close()
 
 
@@ -722,24 +732,28 @@ def test_when_the_master_dies_the_election_and_the_new_master_are_shown(
     with ProcessCluster(tmp_path, master_options=["--failover", "new"]) as cluster:
         cluster.start_all().wait_voting(S1)
         console = Console(browser, cluster.url(S1))
-        page, lost = console.page, name(cluster, MASTER)
-        console.says("#health", "The cluster is healthy")
+        page, killed = console.page, name(cluster, MASTER)
+        console.wait_for_text("#health", "The cluster is healthy")
         assert "new master" not in page.inner_text("#events")
         cluster.kill(MASTER)
-        console.says("#health", f"^[ABC] is the new master. {lost} is down. w=3 waits")
+        console.wait_for_text("#health", f"^[ABC] is the new master. {killed} is down. w=3 waits")
         assert page.get_attribute("#health", "class") == "failure"
-        heir = page.inner_text("#health")[0]
+        new_master = page.inner_text("#health")[0]
         nodes = {name(cluster, node): node for node in (S1, S2)}
-        voter = next(node for letter, node in nodes.items() if letter != heir)
-        console.says(column(cluster, nodes[heir]), r"^Master(?s:.)*epoch \d+, 2 votes")
-        console.says(column(cluster, voter), f"voted for {heir}")
-        console.says(column(cluster, MASTER), "^Secondary(?s:.)*down")
-        console.says("#events", f"{heir} is the new master(?s:.)*{heir} requests votes")
+        voter = next(node for letter, node in nodes.items() if letter != new_master)
+        console.wait_for_text(
+            column(cluster, nodes[new_master]), r"^Master(?s:.)*epoch \d+, 2 votes"
+        )
+        console.wait_for_text(column(cluster, voter), f"voted for {new_master}")
+        console.wait_for_text(column(cluster, MASTER), "^Secondary(?s:.)*down")
+        console.wait_for_text(
+            "#events", f"{new_master} is the new master(?s:.)*{new_master} requests votes"
+        )
         cluster.start(MASTER)
-        console.says("#health", "The cluster is healthy")
+        console.wait_for_text("#health", "The cluster is healthy")
         assert page.inner_text("#events").count("is the new master") == 1
         assert any("/topics?" in url for url in console.requests)
-        assert page.is_hidden("#topics"), "the log has none"
+        assert page.is_hidden("#topics"), "the log has no topics"
         console.close()
 
 
@@ -754,30 +768,32 @@ def test_page_asks_for_a_token_and_disables_what_its_roles_forbid(
         page = console.page
 
         def show(token: str) -> None:
-            console.says("#token", "token")
+            console.wait_for_text("#token", "token")
             page.fill("#token-input", token)
             page.press("#token-input", "Enter")
 
-        console.says("#token", "This cluster requires a token")
+        console.wait_for_text("#token", "This cluster requires a token")
         assert_accessible(page, "light")
-        show("none that counts")
-        console.says("#token", "This token is not valid")
+        show("not a valid token")
+        console.wait_for_text("#token", "This token is not valid")
         show(tokens["monitor"])
-        console.says("#append-hint", "requires a token with the append role")
-        console.says("#toolbar", "requires a token with the read role")
+        console.wait_for_text("#append-hint", "requires a token with the append role")
+        console.wait_for_text("#toolbar", "requires a token with the read role")
         assert page.is_disabled("#append .primary")
         for role, is_off in (("read", True), ("admin", False)):
             page.evaluate("sessionStorage.clear()")
             page.reload()
             show(tokens[role])
-            console.says("#toolbar", "No entries yet")
+            console.wait_for_text("#toolbar", "No entries yet")
             assert page.is_disabled("#append .primary") is is_off
         page.press("#message", "Enter")
-        console.says("#log", "order 17 paid")
-        console.says("#code", "curl -u :TOKEN")
-        refused = [text for text in console.complaints if "401 (Unauthorized)" in text]
-        assert len(refused) == len(console.complaints), "the page asks only what its token may"
-        console.complaints.clear()
+        console.wait_for_text("#log", "order 17 paid")
+        console.wait_for_text("#code", "curl -u :TOKEN")
+        refused = [text for text in console.errors if "401 (Unauthorized)" in text]
+        assert len(refused) == len(console.errors), (
+            "the page sends only requests that its token permits"
+        )
+        console.errors.clear()
         console.close()
 
 
@@ -786,14 +802,17 @@ def test_five_nodes_fit_a_small_screen_and_rows_show_topic_and_time(
 ) -> None:
     first, *others = (f"http://127.0.0.1:{port}" for port in range(8000, 8005))
     entry = ShownEntry(1, "two\nlines", topic="order-17", time="2025-12-20T22:33:20.000Z")
-    rows = (view_of(url, 1, entries=(entry,)) for url in others)
-    chief = view_of(first, 1, role="master", is_self=True, entries=(entry,))
-    view = view_with(chief, *rows)
+    rows = (node_view(url, 1, entries=(entry,)) for url in others)
+    leader = node_view(first, 1, role="master", is_self=True, entries=(entry,))
+    view = cluster_view_of(leader, *rows)
     console = Console(
-        browser, cluster.url(MASTER), told=lambda: view, viewport={"width": 1280, "height": 800}
+        browser,
+        cluster.url(MASTER),
+        cluster_view=lambda: view,
+        viewport={"width": 1280, "height": 800},
     )
     page = console.page
-    console.says("#log", r"1\s*order-17\s*two ⏎ lines")
+    console.wait_for_text("#log", r"1\s*order-17\s*two ⏎ lines")
     sides = page.locator("#scroller")
     assert sides.evaluate("sides => sides.scrollWidth <= sides.clientWidth"), "nothing is cut off"
     page.hover(".row:not([hidden])")
@@ -810,19 +829,19 @@ def test_search_finds_an_old_match_and_can_be_stopped(tmp_path: Path, browser: B
             append_to(cluster, "hay", *["x"] * 600)
         console = Console(browser, cluster.url(MASTER))
         page = console.page
-        console.says("#health", "The cluster is healthy")
+        console.wait_for_text("#health", "The cluster is healthy")
         page.fill("#find", "needle")
         page.press("#find", "Enter")
-        console.says("#log", "the needle")
-        console.says("#toolbar", "^1 found in the last 3,001 entries")
-        asked: list[Route] = []
-        page.route("**/logs?*contains=*", asked.append)
+        console.wait_for_text("#log", "the needle")
+        console.wait_for_text("#toolbar", "^1 found in the last 3,001 entries")
+        requests: list[Route] = []
+        page.route("**/logs?*contains=*", requests.append)
         page.fill("#find", "nowhere")
         page.press("#find", "Enter")
         # Playwright calls the handler of a route only within a call of its own.
-        wait_until(lambda: page.evaluate("true") and bool(asked), "the search has begun")
+        wait_until(lambda: page.evaluate("true") and bool(requests), "the search has begun")
         page.click("text=Stop")
-        console.says("#toolbar", "^No matches in the last .*; scroll down")
+        console.wait_for_text("#toolbar", "^No matches in the last .*; scroll down")
         console.close()
 
 

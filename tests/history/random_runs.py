@@ -9,13 +9,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from replog.history.records import AppendRecord, DiskRecord, FaultRecord, NodesRecord, ReadRecord
-from tests.history.made import NODES, M, digest
+from tests.history.builder import NODES, M, digest
 
 SECONDARIES = NODES[1:]
 
 
 @dataclass
-class Sent:
+class SentAppend:
     """An append that is in flight, or was abandoned but may still be stored.
 
     Attributes:
@@ -50,19 +50,26 @@ class RandomRun:
         self.log = []
         self.lines = [NodesRecord(list(NODES))]
         self._ends = [0]
-        self._holds = dict.fromkeys(NODES, 0)
-        self._shows = dict.fromkeys(NODES, 0)
+        self._stored_counts = dict.fromkeys(NODES, 0)
+        self._visible_counts = dict.fromkeys(NODES, 0)
         self._sent = []
         self._reading = []
         self._now = 0.0
-        self._made = 0
+        self._message_count = 0
         actions = (
             [self._begin] * 6
             + [self._store] * 6
             + [self._replicate] * 6
-            + [self._answer] * 6
+            + [self._respond] * 6
             + [self._begin_read, self._end_read] * 4
-            + [self._retry, self._give_up, self._refuse, self._lose_power, self._wipe, self._look]
+            + [
+                self._retry,
+                self._give_up,
+                self._refuse,
+                self._lose_power,
+                self._wipe,
+                self._snapshot_disks,
+            ]
             + ([] if is_plain else [self._wipe_master])
         )
         for _ in range(steps):
@@ -74,10 +81,10 @@ class RandomRun:
 
     def _begin(self):
         count = self._random.choice((1, 1, 3))
-        messages = [f"{self._made + one} é\n" for one in range(count)]
-        self._made += count
-        key = f"key {self._made}" if self._random.random() < 0.5 else None
-        sent = Sent(messages, key, [])
+        messages = [f"{self._message_count + item} é\n" for item in range(count)]
+        self._message_count += count
+        key = f"key {self._message_count}" if self._random.random() < 0.5 else None
+        sent = SentAppend(messages, key, [])
         self._sent.append(sent)
         self._attempt(sent)
 
@@ -98,42 +105,44 @@ class RandomRun:
             sent.first_id, sent.stored = len(self.log) + 1, self._now
             self.log += sent.messages
             self._ends.append(len(self.log))
-            self._holds[M] = self._shows[M] = len(self.log)
+            self._stored_counts[M] = self._visible_counts[M] = len(self.log)
 
     def _replicate(self):
         node = self._random.choice(SECONDARIES)
         if self._random.random() < 0.5:
-            ends = [end for end in self._ends if end >= self._holds[node]]
-            self._holds[node] = self._random.choice(ends)
+            ends = [end for end in self._ends if end >= self._stored_counts[node]]
+            self._stored_counts[node] = self._random.choice(ends)
         else:
-            self._shows[node] = self._random.randint(self._shows[node], self._holds[node])
+            self._visible_counts[node] = self._random.randint(
+                self._visible_counts[node], self._stored_counts[node]
+            )
 
-    def _take(self):
+    def _take_attempt(self):
         waiting = [(sent, line) for sent in self._sent for line in sent.waiting]
         if not waiting:
             return None
         sent, line = self._random.choice(waiting)
-        sent.waiting = [one for one in sent.waiting if one is not line]
+        sent.waiting = [item for item in sent.waiting if item is not line]
         return sent, line
 
-    def _answer(self):
-        if (taken := self._take()) is not None:
+    def _respond(self):
+        if (taken := self._take_attempt()) is not None:
             sent, line = taken
             if sent.first_id is None:
                 sent.waiting.append(line)
                 return
-            copies = sum(held >= sent.last_id for held in self._holds.values())
+            copies = sum(stored >= sent.last_id for stored in self._stored_counts.values())
             line.outcome = "ok" if copies >= line.w else "pending"
             line.first_id, line.returned = sent.first_id, self._now
             self.lines.append(line)
 
     def _give_up(self):
-        if (taken := self._take()) is not None:
+        if (taken := self._take_attempt()) is not None:
             taken[1].given_up = self._now
             self.lines.append(taken[1])
 
     def _refuse(self):
-        if (taken := self._take()) is not None:
+        if (taken := self._take_attempt()) is not None:
             sent, line = taken
             if sent.first_id is not None and line.invoked <= sent.stored:
                 sent.waiting.append(line)  # this attempt may be the one that was stored
@@ -148,15 +157,15 @@ class RandomRun:
         has_master = self._random.random() < 0.7
         read = ReadRecord(1, self._now, node, "ok", first=first, has_master=has_master)
         if has_master:
-            self._shows[node] = self._holds[node]
-        shown = self.log[first - 1 : self._shows[node]]
-        if shown and self._random.random() < 0.3:
+            self._visible_counts[node] = self._stored_counts[node]
+        visible = self.log[first - 1 : self._visible_counts[node]]
+        if visible and self._random.random() < 0.3:
             read.is_whole = False
-            shown = shown[: self._random.randint(0, len(shown))]
+            visible = visible[: self._random.randint(0, len(visible))]
         if self._has_hashes and self._random.random() < 0.3:
-            read.last, read.sha256 = first - 1 + len(shown), digest(shown, first)
+            read.last, read.sha256 = first - 1 + len(visible), digest(visible, first)
         else:
-            read.messages = shown
+            read.messages = visible
         self._reading.append(read)
 
     def _end_read(self):
@@ -167,13 +176,13 @@ class RandomRun:
 
     def _lose_power(self):
         node = self._random.choice(SECONDARIES)
-        self._shows[node] = self._random.randint(0, self._shows[node])
+        self._visible_counts[node] = self._random.randint(0, self._visible_counts[node])
         self._fault("lost-power", node)
 
     def _wipe(self):
         if self._random.random() < 0.3:
             node = self._random.choice(SECONDARIES)
-            self._shows[node] = self._holds[node] = 0
+            self._visible_counts[node] = self._stored_counts[node] = 0
             self._fault("wiped", node)
 
     def _wipe_master(self):
@@ -182,8 +191,8 @@ class RandomRun:
         Waiting clients get no response. A lost append is stored again only if it is retried.
         """
         if self._random.random() < 0.3:
-            kept = max(self._holds[node] for node in SECONDARIES)
-            self._holds[M] = self._shows[M] = kept
+            kept = max(self._stored_counts[node] for node in SECONDARIES)
+            self._stored_counts[M] = self._visible_counts[M] = kept
             self.log = self.log[:kept]
             self._ends = [end for end in self._ends if end <= kept]
             self._reading = [read for read in self._reading if read.node != M]
@@ -201,16 +210,16 @@ class RandomRun:
         self.lines.append(FaultRecord(self._now, what, node))
         self._now += 0.001
 
-    def _look(self, snapshot=None):
+    def _snapshot_disks(self, snapshot=None):
         self._now += 0.001
         name = snapshot or f"at {self._now}"
         for node in NODES:
-            held = self.log[: self._holds[node]]
+            stored = self.log[: self._stored_counts[node]]
             disk = DiskRecord(self._now, name, node)
             if self._has_hashes and self._random.random() < 0.2:
-                disk.last, disk.sha256 = len(held), digest(held)
+                disk.last, disk.sha256 = len(stored), digest(stored)
             else:
-                disk.messages = held
+                disk.messages = stored
             self.lines.append(disk)
         self._now += 0.001
 
@@ -220,15 +229,15 @@ class RandomRun:
         self._now += 1
         self._begin()
         self._store()
-        self._holds = dict.fromkeys(NODES, len(self.log))
+        self._stored_counts = dict.fromkeys(NODES, len(self.log))
         while any(sent.waiting for sent in self._sent):
-            self._answer()
+            self._respond()
 
     def _end(self):
         while self._reading:
             self._end_read()
         for sent in self._sent:
             self.lines += sent.waiting
-        self._holds = dict.fromkeys(NODES, len(self.log))
+        self._stored_counts = dict.fromkeys(NODES, len(self.log))
         self._has_hashes = False
-        self._look("end")
+        self._snapshot_disks("end")

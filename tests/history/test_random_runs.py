@@ -13,7 +13,7 @@ from replog.history.checker import check_history
 from replog.history.findings import FindingKind
 from replog.history.parser import HistoryError
 from replog.history.records import AppendRecord, DiskRecord, ReadRecord
-from tests.history.made import digest
+from tests.history.builder import digest
 from tests.history.random_runs import RandomRun
 
 seeds = st.integers(min_value=0, max_value=2**32)
@@ -47,7 +47,7 @@ def end_disks(run):
     return [disk.messages for disk in ends if disk.messages is not None]
 
 
-def answered(run):
+def acknowledged_appends(run):
     lines = (line for line in run.lines if isinstance(line, AppendRecord))
     return [line for line in lines if line.outcome in {"ok", "pending"}]
 
@@ -75,30 +75,32 @@ def store_a_phantom(random, run):
 
 
 def swap_two(random, run):
-    told = {one.messages[0]: one for one in answered(run)}
-    places = [place for place, (one, _) in enumerate(pairwise(run.log)) if one in told]
-    if not places:
+    acknowledged = {record.messages[0]: record for record in acknowledged_appends(run)}
+    indexes = [
+        index for index, (record, _) in enumerate(pairwise(run.log)) if record in acknowledged
+    ]
+    if not indexes:
         return False
-    place = random.choice(places)
+    index = random.choice(indexes)
     for messages in end_disks(run):
-        messages[place : place + 2] = reversed(messages[place : place + 2])
+        messages[index : index + 2] = reversed(messages[index : index + 2])
     return True
 
 
 def report_a_wrong_id(random, run):
-    if not (told := answered(run)):
+    if not (acknowledged := acknowledged_appends(run)):
         return False
-    one = random.choice(told)
-    assert one.first_id is not None
-    one.first_id += random.choice((-1, 1)) if one.first_id > 1 else 1
+    record = random.choice(acknowledged)
+    assert record.first_id is not None
+    record.first_id += random.choice((-1, 1)) if record.first_id > 1 else 1
     return True
 
 
-def refuse_what_was_stored(random, run):
-    if not (told := [one for one in answered(run) if one.key is None]):
+def refuse_a_stored_append(random, run):
+    if not (acknowledged := [record for record in acknowledged_appends(run) if record.key is None]):
         return False
-    one = random.choice(told)
-    one.outcome, one.first_id = "refused", None
+    record = random.choice(acknowledged)
+    record.outcome, record.first_id = "refused", None
     return True
 
 
@@ -108,32 +110,32 @@ def reads(run, at_least):
 
 
 def leave_one_out(random, run):
-    if not (found := reads(run, 2)):
+    if not (candidates := reads(run, 2)):
         return False
-    messages = random.choice(found).messages
+    messages = random.choice(candidates).messages
     assert messages is not None
     del messages[random.randrange(len(messages) - 1)]
     return True
 
 
-def show_a_phantom(random, run):
-    if not (found := reads(run, 1)):
+def read_a_phantom(random, run):
+    if not (candidates := reads(run, 1)):
         return False
-    messages = random.choice(found).messages
+    messages = random.choice(candidates).messages
     assert messages is not None
     messages[random.randrange(len(messages))] = "never asked for"
     return True
 
 
-def show_too_early(random, run):
-    if not (found := reads(run, 1)):
+def read_too_early(random, run):
+    if not (candidates := reads(run, 1)):
         return False
-    read = random.choice(found)
+    read = random.choice(candidates)
     read.invoked = read.returned = -1.0
     return True
 
 
-def cut_one_disk(random, run):
+def truncate_one_disk(random, run):
     if not run.log:
         return False
     random.choice(end_disks(run)).pop()
@@ -142,49 +144,49 @@ def cut_one_disk(random, run):
 
 def read_stale_from_master(random, run):
     """Add a final read from the master that lacks an acknowledged entry."""
-    if not (told := answered(run)):
+    if not (acknowledged := acknowledged_appends(run)):
         return False
-    furthest = max((one.first_id or 0) + len(one.messages) - 1 for one in told)
+    furthest = max((record.first_id or 0) + len(record.messages) - 1 for record in acknowledged)
     end = run.lines[-1]
     assert isinstance(end, DiskRecord)
-    shown = run.log[: random.randrange(furthest)]
+    visible = run.log[: random.randrange(furthest)]
     run.lines.append(
-        ReadRecord(9, end.at + 1, run.nodes[0], "ok", returned=end.at + 2, messages=shown)
+        ReadRecord(9, end.at + 1, run.nodes[0], "ok", returned=end.at + 2, messages=visible)
     )
     return True
 
 
 def empty_all_disks_once(random, run):
-    told = answered(run)
-    if not told:
+    acknowledged = acknowledged_appends(run)
+    if not acknowledged:
         return False
-    last = max(one.returned or 0.0 for one in told)
+    last = max(record.returned or 0.0 for record in acknowledged)
     run.lines += [DiskRecord(last + 0.0001, "planted", node, messages=[]) for node in run.nodes]
     return True
 
 
 @pytest.mark.parametrize(
-    ("mutation", "among"),
+    ("mutation", "expected_kinds"),
     [
         (lose_the_last, {FindingKind.LOST, FindingKind.TORN}),
         (store_one_twice, {FindingKind.DUPLICATE}),
         (store_a_phantom, {FindingKind.PHANTOM}),
         (swap_two, {FindingKind.INCONSISTENT_ID, FindingKind.TORN}),
         (report_a_wrong_id, {FindingKind.INCONSISTENT_ID}),
-        (refuse_what_was_stored, {FindingKind.PHANTOM}),
+        (refuse_a_stored_append, {FindingKind.PHANTOM}),
         (leave_one_out, {FindingKind.NOT_A_PREFIX}),
-        (show_a_phantom, {FindingKind.PHANTOM}),
-        (show_too_early, {FindingKind.PHANTOM}),
-        (cut_one_disk, {FindingKind.DIVERGED}),
+        (read_a_phantom, {FindingKind.PHANTOM}),
+        (read_too_early, {FindingKind.PHANTOM}),
+        (truncate_one_disk, {FindingKind.DIVERGED}),
         (read_stale_from_master, {FindingKind.STALE, FindingKind.WENT_BACKWARDS}),
         (empty_all_disks_once, {FindingKind.TOO_FEW_DISKS}),
     ],
-    ids=lambda one: getattr(one, "__name__", ""),
+    ids=lambda record: getattr(record, "__name__", ""),
 )
 @settings(max_examples=20, deadline=None)
 @given(seeds, st.integers(min_value=30, max_value=100))
-def test_checker_detects_each_mutation(mutation, among, seed, steps):
+def test_checker_detects_each_mutation(mutation, expected_kinds, seed, steps):
     random = Random(seed)
     run = RandomRun(random, steps, is_plain=True)
     assume(mutation(random, run))
-    assert kinds(run.lines) & among
+    assert kinds(run.lines) & expected_kinds

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.waiting import DEADLINE_S
 
-RENEWED = ("master", "secondary", "node")
+RESET_FIXTURES = ("master", "secondary", "node")
 """The fixtures whose node is reset for each case."""
 
 
@@ -23,19 +23,21 @@ def each(names, cases):
         @wraps(test)
         def run(**fixtures):
             for number, case in enumerate(cases):
-                given = dict(zip(names, [case] if len(names) == 1 else case, strict=True))
+                arguments = dict(zip(names, [case] if len(names) == 1 else case, strict=True))
                 if number:
-                    for name in fixtures.keys() & set(RENEWED):
-                        fixtures[name].renew()
+                    for name in fixtures.keys() & set(RESET_FIXTURES):
+                        fixtures[name].reset()
                 try:
-                    _call(test, fixtures | given)
+                    _call(test, fixtures | arguments)
                 except BaseException as error:
-                    error.add_note(f"case {number}: {given!r:.1000}")
+                    error.add_note(f"case {number}: {arguments!r:.1000}")
                     raise
 
         signature = inspect.signature(test)
-        kept = [one for name, one in signature.parameters.items() if name not in names]
-        run.__signature__ = signature.replace(parameters=kept)
+        fixture_parameters = [
+            parameter for name, parameter in signature.parameters.items() if name not in names
+        ]
+        run.__signature__ = signature.replace(parameters=fixture_parameters)
         return run
 
     return decorate

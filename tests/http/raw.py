@@ -8,7 +8,7 @@ from tests.support.waiting import DEADLINE_S
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     status: int
     headers: dict[str, str]
     body: bytes
@@ -44,25 +44,25 @@ class Connection:
     def send(self, data):
         self.socket.sendall(data)
 
-    def send_again_and_again(self, data):
+    def send_repeatedly(self, data):
         """Send `data` up to a thousand times, which is more than the server should accept."""
         for _ in range(1000):
             self.socket.sendall(data)
 
     def request(self, method, target, body=None, headers=None):
         self.send(request_bytes(method, target, body, headers))
-        return self.answer(is_head=method == "HEAD")
+        return self.read_response(is_head=method == "HEAD")
 
     def append(self, body, target="/logs"):
         return self.request("POST", target, body, {"Content-Type": "application/json"})
 
-    def answer(self, *, is_head=False, is_endless=False):
+    def read_response(self, *, is_head=False, is_endless=False):
         """Read one complete response, or the first chunk of an endless one.
 
         Raises:
             EOFError: The connection closed before the response was complete.
         """
-        head = self._until(b"\r\n\r\n").decode("latin-1").split("\r\n")
+        head = self._read_until(b"\r\n\r\n").decode("latin-1").split("\r\n")
         headers = {}
         for line in head[1:]:
             if line:
@@ -70,10 +70,12 @@ class Connection:
                 headers[name.lower()] = value
         status = int(head[0].split(" ")[1])
         if is_head or status in (100, 204, 304):
-            return Answer(status, headers, b"")
+            return Response(status, headers, b"")
         if headers.get("transfer-encoding") == "chunked":
-            return Answer(status, headers, self._chunk() if is_endless else self._chunked())
-        return Answer(status, headers, self._exactly(int(headers["content-length"])))
+            return Response(
+                status, headers, self._read_chunk() if is_endless else self._read_chunked_body()
+            )
+        return Response(status, headers, self._read_exactly(int(headers["content-length"])))
 
     def read_to_end(self):
         """Read until the server closes or resets the connection."""
@@ -89,31 +91,31 @@ class Connection:
         """Whether the server has closed the connection and no data is left to read."""
         return self.read_to_end() == b""
 
-    def _chunked(self):
+    def _read_chunked_body(self):
         body = b""
-        while chunk := self._chunk():
+        while chunk := self._read_chunk():
             body += chunk
         return body
 
-    def _chunk(self):
+    def _read_chunk(self):
         """Return the next chunk; the last one is empty."""
-        chunk = self._exactly(int(self._until(b"\r\n"), 16))
-        self._exactly(2)
+        chunk = self._read_exactly(int(self._read_until(b"\r\n"), 16))
+        self._read_exactly(2)
         return chunk
 
-    def _until(self, mark):
-        while mark not in self._buffer:
-            self._more()
-        found, _, self._buffer = self._buffer.partition(mark)
-        return found + mark
+    def _read_until(self, delimiter):
+        while delimiter not in self._buffer:
+            self._receive_more()
+        data, _, self._buffer = self._buffer.partition(delimiter)
+        return data + delimiter
 
-    def _exactly(self, size):
+    def _read_exactly(self, size):
         while len(self._buffer) < size:
-            self._more()
-        found, self._buffer = self._buffer[:size], self._buffer[size:]
-        return found
+            self._receive_more()
+        data, self._buffer = self._buffer[:size], self._buffer[size:]
+        return data
 
-    def _more(self):
+    def _receive_more(self):
         data = self.socket.recv(1 << 20)
         if not data:
             raise EOFError(f"the connection ended; unread: {self._buffer[-200:]!r}")

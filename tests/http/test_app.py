@@ -13,14 +13,14 @@ from tests.http.raw import Connection
 from tests.support.cluster import call
 
 
-def test_liveness_and_readiness(master):
+def test_unready_node_fails_the_readiness_probe_but_not_the_liveness_probe(master):
     with master.connect() as connection:
         assert connection.request("GET", "/livez").body == b'{"status":"alive"}'
         assert connection.request("GET", "/readyz").body == b'{"status":"ready","reasons":[]}'
         master.node.reasons = ("the log is damaged", "no quorum")
-        answer = connection.request("GET", "/readyz")
-        assert (answer.status, answer.headers["retry-after"]) == (503, "1")
-        problem = answer.problem()
+        response = connection.request("GET", "/readyz")
+        assert (response.status, response.headers["retry-after"]) == (503, "1")
+        problem = response.problem()
         assert problem["reasons"] == ["the log is damaged", "no quorum"]
         assert "no quorum" in str(problem["detail"])
         assert connection.request("GET", "/livez").status == 200
@@ -38,8 +38,8 @@ def test_readiness_can_ask_whether_the_node_caught_up(secondary):
 @each(("sent", "seconds"), [("2.0", 2.0), ("1", 1.0), ("0", 0.0), ("-0.0", 0.0), ("3600", 3600.0)])
 def test_secondary_delay_can_be_changed_and_read(secondary, sent, seconds):
     with secondary.connect() as connection:
-        answer = connection.request("PUT", "/delay", f'{{"seconds": {sent}}}'.encode())
-        assert (answer.status, json.loads(answer.body)) == (200, {"seconds": seconds})
+        response = connection.request("PUT", "/delay", f'{{"seconds": {sent}}}'.encode())
+        assert (response.status, json.loads(response.body)) == (200, {"seconds": seconds})
         assert secondary.node.delay_s == seconds
         assert json.loads(connection.request("GET", "/delay").body) == {"seconds": seconds}
 
@@ -57,8 +57,8 @@ def test_secondary_delay_can_be_changed_and_read(secondary, sent, seconds):
     ],
 )
 def test_the_detail_of_a_bad_delay_names_what_was_sent(secondary, sent, named):
-    answer = secondary.request("PUT", "/delay", f'{{"seconds":{sent}}}'.encode())
-    assert json.loads(answer.body)["detail"] == (
+    response = secondary.request("PUT", "/delay", f'{{"seconds":{sent}}}'.encode())
+    assert json.loads(response.body)["detail"] == (
         f'The field "seconds" is {named}, and must be a number from 0 to 3600, as in '
         '{"seconds": 2.0}.'
     )
@@ -85,9 +85,9 @@ def test_the_detail_of_a_bad_delay_names_what_was_sent(secondary, sent, named):
 )
 def test_unsupported_method_returns_405_with_all_allowed_methods(secondary, method, path, allow):
     with secondary.connect() as connection:
-        answer = connection.request(method, path, b"{}")
-        assert_problem(answer, 405, "method-not-allowed")
-        assert answer.headers["allow"] == allow
+        response = connection.request(method, path, b"{}")
+        assert_problem(response, 405, "method-not-allowed")
+        assert response.headers["allow"] == allow
         assert connection.request("GET", "/livez").status == 200
 
 
@@ -95,38 +95,38 @@ def test_unsupported_method_returns_405_with_all_allowed_methods(secondary, meth
 @each("method", ["GET", "POST"])
 def test_any_other_path_is_404(master, method, path):
     with master.connect() as connection:
-        answer = connection.request(method, path, b"{}" if method == "POST" else None)
+        response = connection.request(method, path, b"{}" if method == "POST" else None)
         if method == "POST" and path == "/problems/nothing":
-            assert answer.status == 405
+            assert response.status == 405
             return
-        assert_problem(answer, 404, "not-found")
+        assert_problem(response, 404, "not-found")
         assert connection.request("GET", "/livez").status == 200
 
 
 @each("path", ["/health", "/livez", "/readyz", "/docs", "/openapi.json", "/problems"])
 def test_an_unknown_parameter_is_refused_by_name_everywhere(master, path):
-    answer = master.request("GET", f"{path}?verbose=1")
-    assert_problem(answer, 400, "bad-parameter")
-    assert '"verbose"' in str(answer.problem()["detail"])
+    response = master.request("GET", f"{path}?verbose=1")
+    assert_problem(response, 400, "bad-parameter")
+    assert '"verbose"' in str(response.problem()["detail"])
 
 
 @each("path", ["/", "/health", "/livez", "/readyz", "/docs", "/openapi.json", "/problems/damaged"])
 def test_head_is_get_without_its_body(master, path):
     with master.connect() as connection:
         head = connection.request("HEAD", path)
-        got = connection.request("GET", path)
-        head.headers.pop("date"), got.headers.pop("date")
-        assert (head.status, head.headers) == (got.status, got.headers)
+        actual = connection.request("GET", path)
+        head.headers.pop("date"), actual.headers.pop("date")
+        assert (head.status, head.headers) == (actual.status, actual.headers)
 
 
 @each("name", list(PROBLEMS))
 def test_the_type_of_every_problem_is_a_page_with_cause_and_fix(master, name):
     kind = PROBLEMS[name]
     with master.connect() as connection:
-        answer = connection.request("GET", f"/problems/{name}")
-        assert answer.status == 200
-        text = " ".join(answer.body.decode().split())
-        assert answer.headers["content-type"] == "text/plain; charset=utf-8"
+        response = connection.request("GET", f"/problems/{name}")
+        assert response.status == 200
+        text = " ".join(response.body.decode().split())
+        assert response.headers["content-type"] == "text/plain; charset=utf-8"
         assert text.startswith(f"{kind.status} {name}: {kind.title}")
         assert f"Cause: {kind.cause}" in text
         assert f"Fix: {kind.fix}" in text
@@ -166,7 +166,9 @@ def test_pages_need_no_other_host_and_no_script(master, path):
             if target.startswith("#"):
                 assert target[1:] in links.ids
             else:
-                assert not target.startswith("/"), "it leads out of a proxy's path prefix"
+                assert not target.startswith("/"), (
+                    "an absolute link would leave a proxy's path prefix"
+                )
                 assert connection.request("GET", f"/{target}").status == 200
 
 
@@ -178,21 +180,21 @@ def test_index_page_shows_the_role_and_health_of_the_node(secondary):
         text = connection.request("GET", "/", headers={"Accept": "*/*"})
         page = connection.request("GET", "/", headers=BROWSER)
     assert text.headers["content-type"] == "text/plain; charset=utf-8"
-    shown = text.body.decode()
+    body_text = text.body.decode()
     for fact in ("Role: secondary", "State: ok", "no master & no link", f"Master: {url}", "/logs"):
-        assert fact in shown
+        assert fact in body_text
     assert "no master &amp; no link" in page.body.decode()
     assert "http://m:8000/&lt;script&gt;" in page.body.decode()
 
 
-def assert_problem(answer, status, name):
-    problem = answer.problem()
-    assert (answer.status, problem["status"]) == (status, status), problem
+def assert_problem(response, status, name):
+    problem = response.problem()
+    assert (response.status, problem["status"]) == (status, status), problem
     assert problem["type"] == f"/problems/{name}"
     assert len(str(problem["detail"])) > 20
 
 
-def test_an_error_of_a_route_is_a_problem(master):
+def test_exception_in_a_route_returns_500_with_problem_details(master):
     def fail():
         raise RuntimeError("planted")
 
@@ -211,7 +213,9 @@ BYTES_MAX = 30 * 1024
 def test_console_is_one_small_response(master):
     page = call("GET", f"{master.url}/console")
     assert page.headers["content-type"] == "text/html; charset=utf-8"
-    assert re.findall(r'(?:href|src)="([^"]+)"', page.text) == ["data:,", "."], "it loads no other"
+    assert re.findall(r'(?:href|src)="([^"]+)"', page.text) == ["data:,", "."], (
+        "the page loads no other resource"
+    )
     assert len(gzip.compress(page.content)) < BYTES_MAX
 
 

@@ -19,13 +19,13 @@ class Upload:
     """A body that sends `size` bytes at once, and the rest when the test releases it."""
 
     def __init__(self, budget, size):
-        self._pieces = asyncio.Queue()
-        self.bring(size)
-        self.reading = asyncio.ensure_future(read_body(self._pieces.get, {}, LIMIT, budget=budget))
+        self._chunks = asyncio.Queue()
+        self.send_chunk(size)
+        self.reading = asyncio.ensure_future(read_body(self._chunks.get, {}, LIMIT, budget=budget))
 
-    def bring(self, size, *, is_last=False):
-        piece = {"type": "http.request", "body": bytes(size), "more_body": not is_last}
-        self._pieces.put_nowait(piece)
+    def send_chunk(self, size, *, is_last=False):
+        chunk = {"type": "http.request", "body": bytes(size), "more_body": not is_last}
+        self._chunks.put_nowait(chunk)
 
     async def refused(self):
         with pytest.raises(HttpError) as caught:
@@ -34,46 +34,48 @@ class Upload:
         return caught.value.problem.detail
 
 
-async def turns(count=5):
+async def yield_to_loop(count=5):
     for _ in range(count):
         await asyncio.sleep(0)
 
 
 @pytest.fixture
-def _impatient(monkeypatch):
+def _immediate_eviction(monkeypatch):
     """Make a body of 600 bytes count as slow after 40 ms."""
     monkeypatch.setattr(body, "EVICTION_AGE_S_MIN", 0.0)
 
 
-async def slow_one(budget, size=600):
+async def slow_upload(budget, size=600):
     slow = Upload(budget, size)
     await asyncio.sleep(0.1)  # Any longer sleep also makes the upload count as slow.
     return slow
 
 
-@pytest.mark.usefixtures("_impatient")
+@pytest.mark.usefixtures("_immediate_eviction")
 async def test_slow_upload_is_evicted_for_another():
     budget = BodyBudget(LIMIT)
-    slow = await slow_one(budget)
+    slow = await slow_upload(budget)
     other = Upload(budget, 500)
-    await turns(1)
-    assert budget.incomplete_bytes == 500, "at once, not when the other task comes by"
+    await yield_to_loop(1)
+    assert budget.incomplete_bytes == 500, "eviction releases the bytes immediately"
     assert "less than 16384 bytes per second" in await slow.refused()
     assert (budget.incomplete_bytes, budget.reserved_bytes) == (500, 500)
-    assert slow.reading.cancelling() == 0, "a timeout around it would take it for its own"
-    other.bring(100, is_last=True)
+    assert slow.reading.cancelling() == 0, "an enclosing timeout must not see a cancellation"
+    other.send_chunk(100, is_last=True)
     assert len(await other.reading) == 600
-    assert (budget.incomplete_bytes, budget.reserved_bytes) == (0, 600), "its caller gives it back"
+    assert (budget.incomplete_bytes, budget.reserved_bytes) == (0, 600), (
+        "the caller must release a complete body"
+    )
 
 
-@pytest.mark.usefixtures("_impatient")
+@pytest.mark.usefixtures("_immediate_eviction")
 async def test_eviction_takes_the_oldest_uploads_and_only_as_many_as_needed():
     budget = BodyBudget(LIMIT)
-    first, second, third = [await slow_one(budget, 300) for _ in range(3)]
+    first, second, third = [await slow_upload(budget, 300) for _ in range(3)]
     other = Upload(budget, 500)
     await first.refused()
     await second.refused()
-    await turns()
+    await yield_to_loop()
     assert not third.reading.done()
     assert (budget.incomplete_bytes, budget.reserved_bytes) == (800, 800)
     third.reading.cancel()
@@ -84,31 +86,31 @@ async def test_eviction_takes_the_oldest_uploads_and_only_as_many_as_needed():
 
 async def test_recent_upload_is_not_evicted():
     budget = BodyBudget(LIMIT)
-    young = await slow_one(budget)
+    young = await slow_upload(budget)
     assert "have reached the limit" in await Upload(budget, 500).refused()
-    young.bring(0, is_last=True)
+    young.send_chunk(0, is_last=True)
     assert len(await young.reading) == 600
 
 
-@pytest.mark.usefixtures("_impatient")
-async def test_sole_upload_and_complete_body_may_exceed_the_upload_share():
+@pytest.mark.usefixtures("_immediate_eviction")
+async def test_single_upload_and_complete_body_may_exceed_the_upload_share():
     budget = BodyBudget(LIMIT)
     alone = Upload(budget, 1_500)
-    await turns()
+    await yield_to_loop()
     assert budget.incomplete_bytes == 1_500
     whole = asyncio.Queue[Message]()
     whole.put_nowait({"type": "http.request", "body": bytes(400)})
     assert len(await read_body(whole.get, {}, LIMIT, budget=budget)) == 400
-    alone.bring(0, is_last=True)
+    alone.send_chunk(0, is_last=True)
     assert len(await alone.reading) == 1_500
     assert (budget.incomplete_bytes, budget.reserved_bytes) == (0, 1_900)
 
 
-@pytest.mark.usefixtures("_impatient")
+@pytest.mark.usefixtures("_immediate_eviction")
 async def test_cancellation_is_not_reported_as_overload():
     budget = BodyBudget(LIMIT)
     upload = Upload(budget, 10)
-    await turns()
+    await yield_to_loop()
     upload.reading.cancel()
     with suppress(asyncio.CancelledError):
         await upload.reading
@@ -122,14 +124,14 @@ SIZE = 1 << 20
 async def test_incomplete_body_is_held_in_memory_once():
     """The client controls how long an upload lasts, so a second copy would double the memory."""
 
-    is_asked, more = asyncio.Event(), asyncio.Event()
+    is_receiving, more = asyncio.Event(), asyncio.Event()
     calls = 0
 
     async def receive():
         nonlocal calls
         calls += 1
         if calls > 2:
-            is_asked.set()
+            is_receiving.set()
             await more.wait()
         return {"type": "http.request", "body": bytes(SIZE), "more_body": calls < 3}
 
@@ -137,7 +139,7 @@ async def test_incomplete_body_is_held_in_memory_once():
     tracemalloc.start()
     try:
         reading = asyncio.ensure_future(read_body(receive, {}, 4 * SIZE, budget=budget))
-        await is_asked.wait()
+        await is_receiving.wait()
         assert budget.incomplete_bytes == budget.reserved_bytes == 2 * SIZE
         assert tracemalloc.get_traced_memory()[0] < 2.5 * SIZE
     finally:

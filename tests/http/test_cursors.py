@@ -12,7 +12,7 @@ from replog.node.status import Role
 from tests.http.each import each
 from tests.http.fake_node import HEALTH
 from tests.http.routes.test_stream import append
-from tests.http.served import Served
+from tests.http.server_pool import PooledServer
 from tests.support.subscribers import Stream
 
 OWN = HEALTH.log_id[:8]
@@ -21,8 +21,8 @@ OTHER = "1f3a9c2b"
 
 @pytest.fixture(params=list(Role))
 def node(request):
-    with Served(request.param) as served:
-        yield served
+    with PooledServer(request.param) as server:
+        yield server
 
 
 @each(
@@ -34,21 +34,21 @@ def node(request):
 )  # fmt: skip
 def test_read_returns_the_next_cursor(node, query, next_id):
     append(node, *"abcde")
-    answer = node.request("GET", f"/logs{query}")
-    assert answer.headers["log-next"] == f"{next_id}-{OWN}"
+    response = node.request("GET", f"/logs{query}")
+    assert response.headers["log-next"] == f"{next_id}-{OWN}"
 
 
 def test_cursor_resumes_after_the_last_entry_read(node):
     append(node, *"abcde")
-    place = node.request("GET", "/logs?limit=3").headers["log-next"]
-    answer = node.request("GET", f"/logs?limit=3&from={place}")
-    assert [entry["id"] for entry in json.loads(answer.body)] == [4, 5]
+    cursor = node.request("GET", "/logs?limit=3").headers["log-next"]
+    response = node.request("GET", f"/logs?limit=3&from={cursor}")
+    assert [entry["id"] for entry in json.loads(response.body)] == [4, 5]
     append(node, "f")
-    place = answer.headers["log-next"]
-    assert json.loads(node.request("GET", f"/logs?from={place}").body)[0]["message"] == "f"
+    cursor = response.headers["log-next"]
+    assert json.loads(node.request("GET", f"/logs?from={cursor}").body)[0]["message"] == "f"
 
 
-PLACES = [
+CURSOR_POSITIONS = [
     ("GET", "/logs?from={}", {}),
     ("GET", "/logs?limit=2&from={}", {}),
     ("GET", "/logs?min_id={}", {}),
@@ -59,17 +59,17 @@ PLACES = [
 ]
 
 
-@each(("method", "target", "headers"), PLACES)
+@each(("method", "target", "headers"), CURSOR_POSITIONS)
 def test_cursor_is_accepted_wherever_an_id_is_and_refused_by_another_log(
     node, method, target, headers
 ):
     append(node, *"abcde")
 
-    def ask(place):
-        sent = {name: value.format(place) for name, value in headers.items()}
-        return node.request(method, target.format(place), headers=sent)
+    def send(cursor):
+        sent = {name: value.format(cursor) for name, value in headers.items()}
+        return node.request(method, target.format(cursor), headers=sent)
 
-    bare, own, other = ask("3"), ask(f"3-{OWN}"), ask(f"3-{OTHER}")
+    bare, own, other = send("3"), send(f"3-{OWN}"), send(f"3-{OTHER}")
     assert (own.status, own.headers, own.body) == (bare.status, bare.headers, bare.body)
     assert (own.status, other.status) == (200, 409)
     if method != "HEAD":
@@ -78,19 +78,19 @@ def test_cursor_is_accepted_wherever_an_id_is_and_refused_by_another_log(
         assert f"1-{OWN}" in problem["detail"]
 
 
-@each("way", ["query", "header"])
-def test_conditional_append_accepts_a_cursor_of_this_log(master, way):
+@each("location", ["query", "header"])
+def test_conditional_append_accepts_a_cursor_of_this_log(master, location):
     append(master, "a")
 
-    def ask(place):
-        query = f"?expect={place}" if way == "query" else ""
-        headers = {"If-Match": f'"{place}"'} if way == "header" else {}
+    def send(cursor):
+        query = f"?expect={cursor}" if location == "query" else ""
+        headers = {"If-Match": f'"{cursor}"'} if location == "header" else {}
         return master.request("POST", f"/logs{query}", b'{"message":"b"}', headers)
 
-    assert ask(f"1-{OTHER}").status == 409
+    assert send(f"1-{OTHER}").status == 409
     assert len(master.node.lines) == 1
-    assert ask(f"1-{OWN}").status == 200
-    assert ask(f"1-{OWN}").status == 412
+    assert send(f"1-{OWN}").status == 200
+    assert send(f"1-{OWN}").status == 412
 
 
 def test_acks_query_accepts_a_cursor(master):
@@ -169,18 +169,18 @@ def test_reader_resuming_after_a_restore_gets_an_error(node):
     with Client(node.url) as client:
         reading = client.follow(1)
         assert [next(reading).id for _ in range(4)] == [1, 2, 3, 4]
-        place = reading.place
+        cursor = reading.place
     node.node.log_id = LogId("c" * 32)
-    told = replace(node.node.health(), log_id=node.node.log_id)
-    node.node.health = lambda: told
+    health = replace(node.node.health(), log_id=node.node.log_id)
+    node.node.health = lambda: health
     with Client(node.url, retry_for=0) as client:
-        for ask in (
-            lambda: next(client.follow(place)),
-            lambda: next(client.read(place)),
-            lambda: client.get(place),
+        for send in (
+            lambda: next(client.follow(cursor)),
+            lambda: next(client.read(cursor)),
+            lambda: client.get(cursor),
         ):
             with pytest.raises(OtherLogError, match="replog restore"):
-                ask()
+                send()
 
 
 def test_client_append_accepts_a_cursor_as_its_condition(master):
@@ -201,4 +201,4 @@ def test_consumer_offset_accepts_only_a_cursor_of_this_log(master):
         with pytest.raises(OtherLogError):
             client.set_consumer("mailer", f"3-{OTHER}")
         client.set_consumer("mailer", f"3-{OWN}")
-        assert [one.handled_id for one in client.consumers()] == [2]
+        assert [item.handled_id for item in client.consumers()] == [2]

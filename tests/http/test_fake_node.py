@@ -20,7 +20,7 @@ from replog.node.status import Receipt, Role
 from replog.storage.format import encode_message
 from tests.http.each import each
 from tests.http.fake_node import URLS, FakeNode
-from tests.http.schema_check import faults
+from tests.http.schema_check import schema_violations
 from tests.support.waiting import DEADLINE_S
 
 
@@ -47,21 +47,21 @@ async def _real(directory):
         await node.stop()
 
 
-of_both = each("start", [_fake, _real])
+for_fake_and_real = each("start", [_fake, _real])
 
 
 @pytest.fixture(autouse=True)
-def _slow_disks_are_no_hanging_ones(monkeypatch):
+def _tolerate_slow_disks(monkeypatch):
     monkeypatch.setattr("replog.core.append.pipeline.TIMEOUT_GRACE_PERIOD", ticks(DEADLINE_S))
 
 
 async def _until_committed(node):
-    while (await node.read_point()).committed_id < 1:  # noqa: ASYNC110 - a node has no event of it
+    while (await node.read_point()).committed_id < 1:  # noqa: ASYNC110 - there is no event to wait for
         await asyncio.sleep(0)
 
 
-@of_both
-async def test_outcomes_are_the_same(start, tmp_path):
+@for_fake_and_real
+async def test_append_outcomes_are_the_same(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         assert node.role is Role.MASTER
         hello = (encode_message("hello"),)
@@ -79,7 +79,7 @@ async def test_outcomes_are_the_same(start, tmp_path):
         assert (point.committed_id, point.has_master) == (2, True)
 
 
-@of_both
+@for_fake_and_real
 async def test_entries_are_lines_with_their_newlines(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         for text in ("one", "two\n", "three"):
@@ -89,7 +89,7 @@ async def test_entries_are_lines_with_their_newlines(start, tmp_path):
         assert all(chunk.endswith(b"\n") for chunk in chunks)
 
 
-@of_both
+@for_fake_and_real
 async def test_stop_completes_waiting_appends_and_refuses_new_ones(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, stop):
         waiting = asyncio.ensure_future(
@@ -102,7 +102,7 @@ async def test_stop_completes_waiting_appends_and_refuses_new_ones(start, tmp_pa
         assert await waiting == Pending(EntryId(1), EntryId(1), 3, URLS[:1])
 
 
-@of_both
+@for_fake_and_real
 async def test_a_cancelled_append_leaves_its_entry(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         waiting = asyncio.ensure_future(
@@ -115,7 +115,7 @@ async def test_a_cancelled_append_leaves_its_entry(start, tmp_path):
         assert (await node.read_point()).committed_id == 1
 
 
-@of_both
+@for_fake_and_real
 async def test_started_append_completes_later_or_can_be_abandoned(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, stop):
         outcomes = []
@@ -134,21 +134,21 @@ async def test_started_append_completes_later_or_can_be_abandoned(start, tmp_pat
         assert len(outcomes) == 1
 
 
-@of_both
+@for_fake_and_real
 async def test_health_has_the_same_fields(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         expected = health_fields(FakeNode().health())
         assert list(health_fields(node.health())) == list(expected)
         assert len(node.health().secondaries) == 2
-        members = json.loads(msgspec.json.encode(health_fields(node.health())))
-        assert faults(members, schemas()["HealthOfMaster"], schemas()) == []
+        fields = json.loads(msgspec.json.encode(health_fields(node.health())))
+        assert schema_violations(fields, schemas()["HealthOfMaster"], schemas()) == []
 
 
-@of_both
-async def test_a_page_and_its_hash_and_a_time_are_found(start, tmp_path):
+@for_fake_and_real
+async def test_page_hash_and_time_lookups_give_the_same_results(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         if isinstance(node, FakeNode):
-            node.at_hand_entries = 1000
+            node.in_memory_entries = 1000
         assert await node.first_id_since(0) == 1
         for text in ("one", "two", "three"):
             await node.append((encode_message(text),), concern=1, timeout_s=None)
@@ -163,8 +163,8 @@ async def test_a_page_and_its_hash_and_a_time_are_found(start, tmp_path):
         assert await node.first_id_since(253_402_300_799_999) == 4
 
 
-@of_both
-async def test_a_key_stores_once_and_each_retry_waits_for_its_own_w(start, tmp_path):
+@for_fake_and_real
+async def test_keyed_append_is_stored_once_and_each_retry_waits_for_its_own_w(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         three = tuple(map(encode_message, "abc"))
         for number, (messages, keys) in enumerate(
@@ -180,7 +180,7 @@ async def test_a_key_stores_once_and_each_retry_waits_for_its_own_w(start, tmp_p
         assert (await node.read_point()).committed_id == 7
 
 
-@of_both
+@for_fake_and_real
 async def test_reused_key_is_refused_with_the_id_of_its_entry(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         a, b, c = map(encode_message, "abc")
@@ -202,27 +202,27 @@ async def test_reused_key_is_refused_with_the_id_of_its_entry(start, tmp_path):
         assert (await node.read_point()).committed_id == 5
 
 
-@of_both
+@for_fake_and_real
 async def test_failed_condition_is_refused_with_the_last_id(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         two = tuple(map(encode_message, "ab"))
         for expect, outcome in [(1, 0), (0, Stored(EntryId(1), EntryId(2), 1, 3)), (0, 2), (3, 2)]:
-            answer = await node.append(two, concern=1, timeout_s=None, expect=EntryId(expect))
-            if isinstance(answer, Refused):
-                assert (answer.reason, answer.last_id) == (
+            response = await node.append(two, concern=1, timeout_s=None, expect=EntryId(expect))
+            if isinstance(response, Refused):
+                assert (response.reason, response.last_id) == (
                     RefusalReason.PRECONDITION_FAILED,
                     outcome,
                 )
             else:
-                assert answer == outcome
+                assert response == outcome
         for is_replayed in (False, True):  # The key is checked before the condition.
-            answer = await node.append(
+            response = await node.append(
                 two, concern=1, timeout_s=None, keys=("k", "k"), expect=EntryId(2)
             )
-            assert answer == Stored(EntryId(3), EntryId(4), 1, 3, is_replayed)
+            assert response == Stored(EntryId(3), EntryId(4), 1, 3, is_replayed)
 
 
-@of_both
+@for_fake_and_real
 async def test_receipt_lists_the_nodes_that_have_an_entry(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, stop):
         for text in "ab":
@@ -233,7 +233,7 @@ async def test_receipt_lists_the_nodes_that_have_an_entry(start, tmp_path):
         [holder] = receipt.holders
         assert (holder.url, holder.last_id) == (URLS[0], 2)
         assert holder.hash == node.head.hash.hex()
-        faults_found = faults(
+        faults_found = schema_violations(
             json.loads(msgspec.json.encode(receipt)),
             {"$ref": "#/components/schemas/Receipt"},
             schemas(),

@@ -21,14 +21,14 @@ def test_only_http_1_1_clients_get_100_continue(master, version):
     with master.connect() as connection:
         connection.send(head.replace(b"HTTP/1.1", f"HTTP/{version}".encode()))
         if version == "1.1":
-            assert connection.answer().status == 100
+            assert connection.read_response().status == 100
         connection.send(HELLO)
-        assert connection.answer().status == 200
+        assert connection.read_response().status == 200
 
 
 def test_append_accepts_the_etag_of_the_last_page_as_its_condition(master):
     """RFC 9110, section 13.1.1."""
-    master.node.at_hand_entries = 10
+    master.node.in_memory_entries = 10
     with master.connect() as connection:
         for _ in range(2):
             assert connection.append(HELLO).status == 200
@@ -47,7 +47,7 @@ def test_append_accepts_the_etag_of_the_last_page_as_its_condition(master):
 
 # --- cross-origin requests -----------------------------------------------------------------------
 
-CHANGING = [
+STATE_CHANGING_REQUESTS = [
     *("POST /logs", "POST /ingest/{topic}", "POST /trim", "PUT /delay"),
     *("POST /members", "DELETE /members", "PUT /members/master"),
     *("POST /consumers/{name}", "PUT /consumers/{name}", "DELETE /consumers/{name}"),
@@ -67,30 +67,34 @@ def test_list_of_state_changing_requests_is_complete(master):
     described = {
         f"{method.upper()} {path}" for path, methods in paths.items() for method in methods
     }
-    assert {one for one in described if not one.startswith(("GET", "HEAD"))} == set(CHANGING)
+    assert {item for item in described if not item.startswith(("GET", "HEAD"))} == set(
+        STATE_CHANGING_REQUESTS
+    )
 
 
-@each("said", [{"Origin": "http://a"}, {"Origin": "null"}, {"Sec-Fetch-Site": "cross-site"}])
+@each(
+    "origin_headers", [{"Origin": "http://a"}, {"Origin": "null"}, {"Sec-Fetch-Site": "cross-site"}]
+)
 @each("path", ["/logs", "/ingest/t", "/members", "/trim", "/consumers/x"])
-def test_cross_origin_post_without_preflight_is_refused(master, path, said):
+def test_cross_origin_post_without_preflight_is_refused(master, path, origin_headers):
     with master.connect() as connection:
         for kind in SIMPLE:
-            headers = said if kind is None else {**said, "Content-Type": kind}
+            headers = origin_headers if kind is None else {**origin_headers, "Content-Type": kind}
             assert connection.request("POST", path, HELLO, headers).status == 415
     assert master.node.lines == []
 
 
-@each("changing", CHANGING)
-def test_cross_origin_preflight_is_not_granted(master, changing):
-    method, path = changing.split()
-    asked = {
+@each("request_line", STATE_CHANGING_REQUESTS)
+def test_cross_origin_preflight_is_not_granted(master, request_line):
+    method, path = request_line.split()
+    preflight = {
         "Origin": "http://a",
         "Access-Control-Request-Method": method,
         "Access-Control-Request-Headers": "content-type",
     }
-    answer = master.request("OPTIONS", path, None, asked)
-    assert answer.status == 405
-    assert not [name for name in answer.headers if name.startswith("access-control")]
+    response = master.request("OPTIONS", path, None, preflight)
+    assert response.status == 405
+    assert not [name for name in response.headers if name.startswith("access-control")]
 
 
 def test_same_origin_console_may_make_changes(master):
@@ -121,10 +125,10 @@ def test_open_local_node_serves_browsers_only_under_its_own_host_names(host, is_
     access.allowed_hosts = frozenset({"localhost", "log.example.org"})
     heads = HeadParser(access.check)
 
-    def ask(header):
+    def parse_with(header):
         heads.parse(b"\r\n".join([b"GET /logs HTTP/1.1", b"Host: " + host, header, b"", b""]))
 
-    ask(b"User-Agent: curl/8")
+    parse_with(b"User-Agent: curl/8")
     for header in (b"Accept-Language: de", b"Sec-Fetch-Site: same-origin", b"Origin: http://x"):
         with nullcontext() if is_own else pytest.raises(HttpError, match="not this node"):
-            ask(header)
+            parse_with(header)

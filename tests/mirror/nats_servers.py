@@ -1,6 +1,6 @@
-"""Real NATS servers on free loopback ports, and what a stream of theirs holds.
+"""Real NATS servers on free loopback ports, and helpers that inspect their streams.
 
-Tests own what they start: everything is ended by `close`.
+The servers are killed when the context manager exits.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class NatsServers:
     def __enter__(self):
         for number in range(len(self.ports)):
             self.start(number)
-        self.wait_led()
+        self.wait_for_leader()
         return self
 
     def __exit__(self, *exception):
@@ -68,7 +68,7 @@ class NatsServers:
 
     @property
     def target(self):
-        """What `replog mirror --to` takes: it learns the other servers from the first."""
+        """The URL for `replog mirror --to`. The mirror discovers the other servers itself."""
         scheme = "tls" if self._certificate else "nats"
         return f"{scheme}://{LOGIN}@127.0.0.1:{self.ports[0]}/{STREAM}"
 
@@ -90,35 +90,35 @@ class NatsServers:
         log = self._directory / f"{name}.log"
         self._processes[number] = subprocess.Popen(["nats-server", "-c", settings, "-l", log])
 
-    def send(self, number, what):
+    def send(self, number, signal_number):
         process = self._processes[number]
         assert process is not None
-        process.send_signal(what)
-        if what is signal.SIGKILL:
+        process.send_signal(signal_number)
+        if signal_number is signal.SIGKILL:
             process.wait()
 
     def leader(self):
         """Return the number of the server that leads the stream."""
-        info = self.ask(lambda stream: stream.stream_info(STREAM))
+        info = self.call_jetstream(lambda stream: stream.stream_info(STREAM))
         assert info.cluster is not None
         return int((info.cluster.leader or "n0").removeprefix("n"))
 
-    def wait_led(self):
+    def wait_for_leader(self):
         """Wait until the servers accept stream requests."""
 
-        def is_led():
+        def has_leader():
             try:
-                self.ask(lambda stream: stream.account_info())
+                self.call_jetstream(lambda stream: stream.account_info())
             except (nats.errors.Error, OSError):
                 return False
             return True
 
-        wait_until(is_led, "JetStream answers")
+        wait_until(has_leader, "JetStream responds")
 
-    def ask(self, question):
+    def call_jetstream(self, request):
         """Return the result of one JetStream request."""
 
-        async def ask():
+        async def run():
             async def ignore(error):
                 pass
 
@@ -129,20 +129,20 @@ class NatsServers:
                 error_cb=ignore, user=USER, password=PASSWORD,
             )  # fmt: skip
             try:
-                return await question(connection.jetstream(timeout=2))
+                return await request(connection.jetstream(timeout=2))
             finally:
                 await connection.close()
 
-        return asyncio.run(ask())
+        return asyncio.run(run())
 
     def add(self, **settings):
-        """Make the stream as an operator does."""
-        self.ask(lambda stream: stream.add_stream(CONFIG.evolve(**settings)))
+        """Create the stream manually, as an operator would."""
+        self.call_jetstream(lambda stream: stream.add_stream(CONFIG.evolve(**settings)))
 
     def last_sequence(self):
         """Return the stream's last sequence number, or 0 while it has no leader."""
         try:
-            return self.ask(lambda stream: stream.stream_info(STREAM)).state.last_seq
+            return self.call_jetstream(lambda stream: stream.stream_info(STREAM)).state.last_seq
         except (nats.errors.Error, APIError, OSError):
             return 0
 
@@ -163,13 +163,13 @@ class NatsServers:
             reader = await stream.pull_subscribe(
                 "", stream=name, config=ConsumerConfig(ack_policy="none")
             )
-            found = []
-            while len(found) < count:
+            messages = []
+            while len(messages) < count:
                 for message in await reader.fetch(
-                    min(1000, count - len(found)), timeout=DEADLINE_S
+                    min(1000, count - len(messages)), timeout=DEADLINE_S
                 ):
                     headers = message.headers or {}
-                    found.append(
+                    messages.append(
                         Stored(
                             int(headers["Replog-Id"]),
                             headers["Replog-Log"],
@@ -178,6 +178,6 @@ class NatsServers:
                             headers["Replog-Time"],
                         )
                     )
-            return found
+            return messages
 
-        return self.ask(read)
+        return self.call_jetstream(read)

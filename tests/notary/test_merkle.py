@@ -20,13 +20,13 @@ def entry(number):
     return b'{"id":%d,"message":"m","time":"2026-12-22T08:01:48.441Z"}' % number
 
 
-def grown(folder, tree, leaves):
+def grow_tree(directory, tree, leaves):
     builder = TreeBuilder(tree)
     builder.extend(leaves)
     for name, data in {**builder.full_tiles, **builder.partial_tiles()}.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_bytes(data)
-    return Tree(NotaryDirectory(str(folder)).read, builder.size, builder.root)
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(data)
+    return Tree(NotaryDirectory(str(directory)).read, builder.size, builder.root)
 
 
 def naive_root(leaves):
@@ -44,7 +44,7 @@ def test_root_matches_the_reference_for_any_growth_pattern(tmp_path):
     random, size, tree = Random(7), 0, None
     while size < len(leaves):
         more = random.randint(1, 120)
-        tree = grown(tmp_path, tree, leaves[size : size + more])
+        tree = grow_tree(tmp_path, tree, leaves[size : size + more])
         size = tree.size
         assert tree.hash(0, size) == naive_root(leaves[:size])
     for old in (1, 2, 255, 256, 257, 512, size - 1):
@@ -60,35 +60,36 @@ def test_tile_paths_follow_the_standard_layout():
 @pytest.mark.parametrize("name", ["tile/0/000", "tile/0/001.p/44", "tile/1/000.p/1"])
 @pytest.mark.parametrize("damage", [lambda data: data[:-1], lambda data: data[::-1]])
 def test_damaged_tile_is_named_before_it_is_used(tmp_path, name, damage):
-    root = grown(tmp_path, None, [leaf_hash(entry(n)) for n in range(1, 301)]).hash(0, 300)
+    root = grow_tree(tmp_path, None, [leaf_hash(entry(n)) for n in range(1, 301)]).hash(0, 300)
     (tmp_path / name).write_bytes(damage((tmp_path / name).read_bytes()))
     with pytest.raises(DamagedTileError, match=name):
         Tree(NotaryDirectory(str(tmp_path)).read, 300, root).leaf(0)
 
 
 @needs("go")
-def test_go_accepts_proofs_and_growth_of_trees_of_all_sizes(go, tmp_path):
+def test_go_accepts_inclusion_and_consistency_proofs_for_all_tree_sizes(go, tmp_path):
     signer = Signer.generate("example.org/log")
-    folder, made = tmp_path / "notary", []
+    directory, paths = tmp_path / "notary", []
 
-    def written(name, text):
-        made.append(tmp_path / name)
-        made[-1].write_text(text)
+    def write_file(name, text):
+        paths.append(tmp_path / name)
+        paths[-1].write_text(text)
 
     before, tree = 0, None
     for size in EDGES:
         leaves = [leaf_hash(entry(number)) for number in range(before + 1, size + 1)]
-        tree = grown(folder, tree, leaves)
+        tree = grow_tree(directory, tree, leaves)
         checkpoint = signer.sign(size, tree.hash(0, size), 1_766_000_000)
-        (folder / "checkpoint").write_text(checkpoint.note)
+        (directory / "checkpoint").write_text(checkpoint.note)
         for number in {1, before + 1, (size + 1) // 2, size}:
-            written(
-                f"{size}-{number}.tlog-proof", open_notary(str(folder)).prove(number, entry(number))
+            write_file(
+                f"{size}-{number}.tlog-proof",
+                open_notary(str(directory)).prove(number, entry(number)),
             )
         for old in {before, 1, size // 2} - {0}:
             hashes = [tree.hash(0, old), *tree.consistency_proof(old)]
-            root, *proof = [b64encode(one).decode() for one in hashes]
+            root, *proof = [b64encode(item).decode() for item in hashes]
             lines = "\n".join([root, f"old {old}", *proof])
-            written(f"{old}-{size}.growth", f"{lines}\n\n{checkpoint.note}")
+            write_file(f"{old}-{size}.growth", f"{lines}\n\n{checkpoint.note}")
         before = size
-    go.accepts(signer.verifier.key, made)
+    go.accepts(signer.verifier.key, paths)

@@ -14,7 +14,7 @@ from tests.support.waiting import wait_until
 
 SECTION = (ROOT / "docs/guides/audit-log.md").read_text().partition("\n## ")[0]
 COMMANDS = re.findall(r"^    ((?:replog|python3) .*)$", SECTION, re.MULTILINE)
-SHOWN = re.findall(r"^    (\{.*|OK: .*|entry .*)$", SECTION, re.MULTILINE)
+EXPECTED_OUTPUT = re.findall(r"^    (\{.*|OK: .*|entry .*)$", SECTION, re.MULTILINE)
 
 
 @pytest.fixture
@@ -30,19 +30,21 @@ def shell(tmp_path):
         command = line.replace("http://127.0.0.1:8000", url)
         command = re.sub(r"^replog", f"{sys.executable} -m replog", command)
         if " serve " in line or " notary " in line:
-            with open(tmp_path / "said", "wb") as said:
-                words = shlex.split(command)
+            with open(tmp_path / "said", "wb") as output:
+                arguments = shlex.split(command)
                 running.append(
-                    subprocess.Popen(words, stdout=said, stderr=said, cwd=tmp_path, env=settings)
+                    subprocess.Popen(
+                        arguments, stdout=output, stderr=output, cwd=tmp_path, env=settings
+                    )
                 )
             if " serve " in line:
                 wait_until(lambda: responds(f"{url}/readyz"), "the node is ready")
                 return ""
             key = re.compile(r"verifier key: (\S+)\n(?:.*\n)*.*signed up to")
-            wait_until(lambda: key.search((tmp_path / "said").read_text()), "it has signed")
+            wait_until(lambda: key.search((tmp_path / "said").read_text()), "the notary has signed")
             values["KEY"] = key.search((tmp_path / "said").read_text())[1]
             return ""
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             shell=True,
             cwd=tmp_path,
@@ -51,10 +53,10 @@ def shell(tmp_path):
             text=True,
             check=False,
         )
-        assert done.returncode == 0, (line, done.stderr)
+        assert result.returncode == 0, (line, result.stderr)
         if line.startswith("replog token"):
-            settings["REPLOG_TOKEN"] = done.stdout.strip()  # the last one reads and appends
-        return done.stdout
+            settings["REPLOG_TOKEN"] = result.stdout.strip()  # the last one reads and appends
+        return result.stdout
 
     yield run
     for process in running:
@@ -66,7 +68,7 @@ def shell(tmp_path):
 def test_ten_commands_lead_from_the_first_entry_to_its_proof(shell):
     assert len(COMMANDS) == 10
     printed = "\n".join(shell(command) for command in COMMANDS)
-    for text in SHOWN:
+    for text in EXPECTED_OUTPUT:
         assert without_times(text) in without_times(printed)
 
 

@@ -34,8 +34,8 @@ def test_verifier_is_short_and_runs_on_python_3_8_without_packages():
     assert len(source.splitlines()) <= 200
     ast.parse(source, feature_version=(3, 8))
     command = [sys.executable, "-I", "-S", verify.__file__, KEY, RELEASED / "export"]
-    done = subprocess.run(command, capture_output=True, text=True, check=True)
-    assert done.stdout.startswith("OK: entries 1 to 7, of which 0 appear only as hashes, signed ")
+    result = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert result.stdout.startswith("OK: entries 1 to 7, of which 0 appear only as hashes, signed ")
 
 
 def test_signature_check_agrees_with_the_library():

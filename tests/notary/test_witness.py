@@ -19,20 +19,20 @@ from tests.support.launching import launch
 from tests.support.waiting import wait_until
 
 
-def root_of_growth(old, size, proof, old_root):
+def roots_from_consistency_proof(old, size, proof, old_root):
     """Return the old and the new root that a consistency proof leads to (RFC 9162, 2.1.4.2)."""
     node, last = old - 1, size - 1
     while node % 2:
         node, last = node // 2, last // 2
     hashes = [*proof]
     first = second = old_root if old & (old - 1) == 0 else hashes.pop(0)
-    for one in hashes:
+    for item in hashes:
         if node % 2 or node == last:
-            first, second = node_hash(one, first), node_hash(one, second)
+            first, second = node_hash(item, first), node_hash(item, second)
             while not node % 2 and node:
                 node, last = node // 2, last // 2
         else:
-            second = node_hash(second, one)
+            second = node_hash(second, item)
         node, last = node // 2, last // 2
     return first, second
 
@@ -43,15 +43,15 @@ class Witness:
     def __init__(self, name="witness.example"):
         self._signer, self._time = Signer(bytes(range(32)), name), 1_766_000_000
         self.responses = []
-        """Sent first, one per request."""
+        """Scripted responses that are sent first, one per request."""
         self.size, self.root = 0, b""
 
     @property
     def key(self):
         return self._signer.verifier.key
 
-    def judge(self, body):
-        """Return status and answer."""
+    def respond(self, body):
+        """Return the status and body of the response to an add-checkpoint request."""
         if self.responses:
             return self.responses.pop(0)
         head, note = body.split("\n\n", 1)
@@ -66,7 +66,7 @@ class Witness:
         if old == checkpoint.size and self.root != checkpoint.root:
             return 409, ""
         if 0 < old < checkpoint.size:
-            roots = root_of_growth(old, checkpoint.size, proof, self.root)
+            roots = roots_from_consistency_proof(old, checkpoint.size, proof, self.root)
             if roots != (self.root, checkpoint.root):
                 return 422, ""
         self.size, self.root = checkpoint.size, checkpoint.root
@@ -83,16 +83,16 @@ class Witness:
 
 
 @contextmanager
-def served(witness):
+def serve_witness(witness):
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self):
             body = self.rfile.read(int(self.headers["Content-Length"])).decode()
             assert self.path == "/add-checkpoint"
-            status, answer = witness.judge(body)
+            status, response = witness.respond(body)
             self.send_response(status)
-            self.send_header("Content-Length", str(len(answer.encode())))
+            self.send_header("Content-Length", str(len(response.encode())))
             self.end_headers()
-            self.wfile.write(answer.encode())
+            self.wfile.write(response.encode())
 
         def log_message(self, *_):
             pass
@@ -115,18 +115,18 @@ def url(tmp_path_factory):
 
 
 def test_each_witness_signs_once_and_another_tree_stops_the_notary(url, tmp_path):
-    one, two, folder = Witness("one.example"), Witness("two.example"), tmp_path / "notary"
-    with served(one) as at_one, served(two) as at_two, Client(url) as client:
-        options = ["--witness", at_one, one.key, "--url", url, f"--witness={at_two}", two.key]
+    item, two, directory = Witness("one.example"), Witness("two.example"), tmp_path / "notary"
+    with serve_witness(item) as at_one, serve_witness(two) as at_two, Client(url) as client:
+        options = ["--witness", at_one, item.key, "--url", url, f"--witness={at_two}", two.key]
         for messages in ("abc", "", "d", "efghijk"):
             if messages:
                 client.append_many([*messages])
-            assert invoke("notary", *options, folder, "--once").exit_code == 0
-            note = (folder / "checkpoint").read_text()
+            assert invoke("notary", *options, directory, "--once").exit_code == 0
+            note = (directory / "checkpoint").read_text()
             assert (note.count(" one.example "), note.count(" two.example ")) == (1, 1)
-        one.root = bytes(32)
+        item.root = bytes(32)
         for _ in ("the same size", "a larger tree"):
-            assert invoke("notary", folder, "--once", *options).exit_code == 7
+            assert invoke("notary", directory, "--once", *options).exit_code == 7
             client.append("m")
 
 
@@ -144,42 +144,47 @@ def test_each_witness_signs_once_and_another_tree_stops_the_notary(url, tmp_path
 def test_stale_size_is_retried_and_a_refusal_is_not_tampering(url, tmp_path, responses, code):
     witness = Witness()
     witness.responses = [*responses]
-    with served(witness) as at, Client(url) as client:
+    with serve_witness(witness) as at, Client(url) as client:
         client.append_many([*"abc"])
-        done = invoke("notary", tmp_path, "--url", url, "--once", "--witness", at, witness.key)
-    assert done.exit_code == code, done.output
-    assert "signed up to entry" in done.output
+        result = invoke("notary", tmp_path, "--url", url, "--once", "--witness", at, witness.key)
+    assert result.exit_code == code, result.output
+    assert "signed up to entry" in result.output
 
 
 def test_proof_uses_the_earliest_cosigned_checkpoint_and_verify_can_require_it(url, tmp_path):
-    witness, folder, proof, ids = Witness(), tmp_path / "notary", tmp_path / "proof", []
-    with served(witness) as at, Client(url) as client:
+    witness, directory, proof, ids = Witness(), tmp_path / "notary", tmp_path / "proof", []
+    with serve_witness(witness) as at, Client(url) as client:
         for is_witnessed in (False, True, True, False):
             ids.append(client.append_many(["x"]).last)
             options = ["--witness", at, witness.key] * is_witnessed
-            done = invoke("notary", folder, "--url", url, "--once", *options)
-    key = done.stdout.removeprefix("verifier key: ")
+            result = invoke("notary", directory, "--url", url, "--once", *options)
+    key = result.stdout.removeprefix("verifier key: ")
     for entry, size, code in ((ids[0], ids[1], 0), (ids[2], ids[2], 0), (ids[3], ids[3], 1)):
-        done = invoke("prove", entry, "--notary", folder, "--url", url)
-        assert ("no witness has cosigned" in done.stderr) == bool(code)
-        proof.write_bytes(done.stdout_bytes)
+        result = invoke("prove", entry, "--notary", directory, "--url", url)
+        assert ("no witness has cosigned" in result.stderr) == bool(code)
+        proof.write_bytes(result.stdout_bytes)
         assert f"entry {entry} of {size}," in invoke("verify", proof, "--key", key).stdout
         assert invoke("verify", proof, "--key", key, "--witness", witness.key).exit_code == code
-    done = invoke("export", tmp_path / "export", "--notary", folder, "--url", url)
-    assert (done.exit_code, f"no witness has cosigned entry {ids[3]}" in done.stderr) == (0, True)
-    done = invoke("export", tmp_path / "none", "--topic", "typo", "--notary", folder, "--url", url)
-    assert (done.exit_code, "typo" in done.stderr) == (1, True)
+    result = invoke("export", tmp_path / "export", "--notary", directory, "--url", url)
+    assert (result.exit_code, f"no witness has cosigned entry {ids[3]}" in result.stderr) == (
+        0,
+        True,
+    )
+    result = invoke(
+        "export", tmp_path / "none", "--topic", "typo", "--notary", directory, "--url", url
+    )
+    assert (result.exit_code, "typo" in result.stderr) == (1, True)
 
 
 def test_metric_counts_the_failures_of_each_witness(url, tmp_path):
     good, flaky, [port] = Witness("good.example"), Witness("flaky.example"), free_ports(1)
     flaky.responses = [(503, ""), (200, "no signature\n")]
-    folder, metrics = tmp_path / "notary", f"http://127.0.0.1:{port}/metrics"
-    with served(good) as at_good, served(flaky) as at_flaky, Client(url) as client:
+    directory, metrics = tmp_path / "notary", f"http://127.0.0.1:{port}/metrics"
+    with serve_witness(good) as at_good, serve_witness(flaky) as at_flaky, Client(url) as client:
         client.append("x")
-        words = ["notary", folder, "--url", url, "--port", port, "--every", 0.1]
-        words += ["--witness", at_good, good.key, "--witness", at_flaky, flaky.key]
-        process = launch([*map(str, words)], clean_environment(), tmp_path / "notary.log")
+        arguments = ["notary", directory, "--url", url, "--port", port, "--every", 0.1]
+        arguments += ["--witness", at_good, good.key, "--witness", at_flaky, flaky.key]
+        process = launch([*map(str, arguments)], clean_environment(), tmp_path / "notary.log")
         try:
             wait_until(lambda: good.size and flaky.size, "both witnesses have cosigned")
             lines = call("GET", metrics).text.splitlines()
@@ -193,9 +198,9 @@ def test_metric_counts_the_failures_of_each_witness(url, tmp_path):
 def test_unreachable_witness_fails_once_and_a_malformed_key_is_a_usage_error(url, tmp_path):
     with Client(url) as client:
         client.append("x")
-    words = ["notary", tmp_path / "notary", "--url", url, "--once", "--witness"]
-    with served(witness := Witness()) as at:
+    arguments = ["notary", tmp_path / "notary", "--url", url, "--once", "--witness"]
+    with serve_witness(witness := Witness()) as at:
         pass
-    done = invoke(*words, at, witness.key)
-    assert (done.exit_code, "is unreachable" in done.output) == (1, True), done.output
-    assert invoke(*words, at, "no key").exit_code == 2
+    result = invoke(*arguments, at, witness.key)
+    assert (result.exit_code, "is unreachable" in result.output) == (1, True), result.output
+    assert invoke(*arguments, at, "no key").exit_code == 2

@@ -7,7 +7,7 @@ import pytest
 
 from replog.cli.commands.verify import FINDINGS_PER_KIND_MAX
 from tests.cli.runner import invoke
-from tests.history.made import Made
+from tests.history.builder import HistoryBuilder
 
 
 def check(*arguments, given=b""):
@@ -15,7 +15,7 @@ def check(*arguments, given=b""):
 
 
 def valid_history():
-    history = Made()
+    history = HistoryBuilder()
     history.append("a", "b", id=1)
     history.read("ab")
     history.disks("ab", "ab", "ab")
@@ -23,7 +23,7 @@ def valid_history():
 
 
 def history_with_lost_entries(entries=2):
-    history = Made()
+    history = HistoryBuilder()
     for entry_id in range(1, entries + 1):
         history.append(f"{entry_id}", id=entry_id)
     history.disks("", "", "")

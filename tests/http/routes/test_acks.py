@@ -6,35 +6,35 @@ from contextlib import contextmanager
 from replog.http.limits import Limits
 from tests.http.each import each
 from tests.http.fake_node import TIME, URLS
-from tests.http.served import Served
+from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
 
 WAITING = b"GET /logs/1/acks?wait=3600 HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-def append(served):
-    assert served.append(b'{"message":"x","timeout":0}').status in (200, 202)
+def append(server):
+    assert server.append(b'{"message":"x","timeout":0}').status in (200, 202)
 
 
 @contextmanager
-def waiting_at(served):
+def waiting_acks_query(server):
     """Open a connection whose acknowledgement query waits for the third node."""
-    served.node.reachable = 2
-    append(served)
-    with served.connect() as waiting:
+    server.node.reachable = 2
+    append(server)
+    with server.connect() as waiting:
         waiting.send(WAITING)
-        wait_until(lambda: served.node.waiting == 1, "the receipt waits")
+        wait_until(lambda: server.node.waiting == 1, "the acks query waits")
         yield waiting
 
 
 def test_acks_list_the_nodes_that_have_the_entry(master):
     append(master)
     head = master.node.head
-    answer = master.request("GET", "/logs/1/acks")
-    assert answer.status == 200
-    assert answer.headers["content-type"] == "application/json"
-    assert answer.headers["cache-control"] == "no-store"
-    assert json.loads(answer.body) == {
+    response = master.request("GET", "/logs/1/acks")
+    assert response.status == 200
+    assert response.headers["content-type"] == "application/json"
+    assert response.headers["cache-control"] == "no-store"
+    assert json.loads(response.body) == {
         "id": 1,
         "required": 3,
         "met": True,
@@ -73,37 +73,37 @@ def test_acks_report_whether_the_write_concern_is_met(master, query, required, *
 
 
 def test_acks_wait_ends_when_nodes_return_and_blocks_no_other_request(master):
-    with waiting_at(master) as waiting, master.connect() as other:
+    with waiting_acks_query(master) as waiting, master.connect() as other:
         assert other.request("GET", "/logs/1/acks").status == 200
         master.on_loop(master.node.release)
-        value = json.loads(waiting.answer().body)
+        value = json.loads(waiting.read_response().body)
         assert (value["met"], len(value["acks"])) == (True, 3)
         assert waiting.request("GET", "/livez").status == 200
 
 
 def test_waiting_acks_query_gets_a_response_on_shutdown(master):
-    with waiting_at(master) as waiting:
+    with waiting_acks_query(master) as waiting:
         master.stop()
-        assert json.loads(waiting.answer().body)["met"] is False
+        assert json.loads(waiting.read_response().body)["met"] is False
 
 
 def test_acks_query_is_released_when_the_client_disconnects(master):
-    with waiting_at(master):
+    with waiting_acks_query(master):
         pass
-    wait_until(lambda: master.node.abandoned == 1, "the hang-up is noticed")
+    wait_until(lambda: master.node.abandoned == 1, "the server notices the disconnect")
 
 
 def test_waiting_acks_queries_over_the_limit_are_refused():
     with (
-        Served(limits=Limits(waiting_appends_max=1)) as served,
-        waiting_at(served) as waiting,
-        served.connect() as other,
+        PooledServer(limits=Limits(waiting_appends_max=1)) as server,
+        waiting_acks_query(server) as waiting,
+        server.connect() as other,
     ):
-        answer = other.request("GET", "/logs/1/acks")
-        assert (answer.status, answer.problem()["type"]) == (503, "/problems/overloaded")
+        response = other.request("GET", "/logs/1/acks")
+        assert (response.status, response.problem()["type"]) == (503, "/problems/overloaded")
         assert other.append(b'{"message":"appends go on","w":1}').status == 200
-        served.on_loop(served.node.release)
-        assert waiting.answer().status == 200
+        server.on_loop(server.node.release)
+        assert waiting.read_response().status == 200
         assert other.request("GET", "/logs/1/acks").status == 200
 
 
@@ -111,16 +111,16 @@ def test_acks_head_matches_get_without_a_body(master):
     append(master)
     with master.connect() as connection:
         head = connection.request("HEAD", "/logs/1/acks")
-        got = connection.request("GET", "/logs/1/acks")
-        head.headers.pop("date"), got.headers.pop("date")
-        assert (head.status, head.headers) == (got.status, got.headers)
+        actual = connection.request("GET", "/logs/1/acks")
+        head.headers.pop("date"), actual.headers.pop("date")
+        assert (head.status, head.headers) == (actual.status, actual.headers)
         assert connection.request("HEAD", "/logs/2/acks").status == 404
 
 
 REFUSED = {
     (404, "unknown-id"): ["/logs/2/acks", "/logs/999999999999999/acks"],
     (400, "bad-parameter"): [
-        *(f"/logs/{one}/acks" for one in ("0", "-1", "01", "1.0", "x", "%20", "%D9%A2", 10**15)),
+        *(f"/logs/{item}/acks" for item in ("0", "-1", "01", "1.0", "x", "%20", "%D9%A2", 10**15)),
         *(f"/logs/1/acks?{query}" for query in ("w=1&w=1", "write_concern=1", "timeout=1")),
         *(f"/logs/1/acks?wait={wait}" for wait in ("", "-1", "x", "nan", "3600.1", "%FF")),
     ],
@@ -129,23 +129,26 @@ REFUSED = {
 }
 
 
-@each("told", REFUSED)
-def test_acks_query_with_invalid_parameters_is_refused(master, told):
+@each("expected", REFUSED)
+def test_acks_query_with_invalid_parameters_is_refused(master, expected):
     append(master)
     with master.connect() as connection:
-        for target in REFUSED[told]:
-            answer = connection.request("GET", target)
-            problem = answer.problem()
-            assert (answer.status, problem["type"]) == (told[0], f"/problems/{told[1]}"), target
-            assert problem.get("committed") == (1 if told[1] == "unknown-id" else None)
+        for target in REFUSED[expected]:
+            response = connection.request("GET", target)
+            problem = response.problem()
+            assert (response.status, problem["type"]) == (
+                expected[0],
+                f"/problems/{expected[1]}",
+            ), target
+            assert problem.get("committed") == (1 if expected[1] == "unknown-id" else None)
 
 
 @each("master_url", [None, "http://10.0.0.1:8000"])
 def test_secondary_redirects_acks_queries_to_the_master(secondary, master_url):
     secondary.node.master_url = master_url
     with secondary.connect() as connection:
-        answer = connection.request("GET", "/logs/1/acks")
-        problem = answer.problem()
-        assert (answer.status, problem["type"]) == (421, "/problems/ask-the-master")
+        response = connection.request("GET", "/logs/1/acks")
+        problem = response.problem()
+        assert (response.status, problem["type"]) == (421, "/problems/ask-the-master")
         assert problem["master"] == master_url
         assert connection.request("GET", "/livez").status == 200

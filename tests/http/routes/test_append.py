@@ -18,7 +18,7 @@ from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.fake_node import FakeNode
 from tests.http.raw import request_bytes
-from tests.http.served import Served
+from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
 
 SEED_BODY = b'{"message": "This is a test log entry."}'
@@ -26,12 +26,12 @@ SEED_BODY = b'{"message": "This is a test log entry."}'
 
 def test_basic_append_response_matches_byte_for_byte(master):
     with master.connect() as connection:
-        answer = connection.append(SEED_BODY)
-        assert answer.status == 200
-        assert answer.headers["content-type"] == "application/json"
-        assert answer.headers["log-acks"] == "3/3"
-        assert "server" not in answer.headers
-        assert answer.body == (
+        response = connection.append(SEED_BODY)
+        assert response.status == 200
+        assert response.headers["content-type"] == "application/json"
+        assert response.headers["log-acks"] == "3/3"
+        assert "server" not in response.headers
+        assert response.body == (
             b'{"status":"success","log":{"id":1,"message":"This is a test log entry."}}'
         )
         assert connection.request("GET", "/logs").body == (
@@ -51,8 +51,8 @@ def test_basic_append_response_matches_byte_for_byte(master):
     ],
 )
 def test_any_character_is_stored_in_its_canonical_form(master, sent, stored):
-    answer = master.append(b'{"message":' + sent + b"}")
-    assert answer.body == b'{"status":"success","log":{"id":1,"message":' + stored + b"}}"
+    response = master.append(b'{"message":' + sent + b"}")
+    assert response.body == b'{"status":"success","log":{"id":1,"message":' + stored + b"}}"
     assert master.node.lines == [b'{"id":1,"message":' + stored + b"}\n"]
 
 
@@ -74,7 +74,7 @@ def test_any_character_is_stored_in_its_canonical_form(master, sent, stored):
 )
 def test_write_concern_accepts_three_spellings_in_body_or_query(master, body, query, concern):
     assert master.append(body.encode(), f"/logs{query}").status == 200
-    assert master.node.asked == [(concern, None)]
+    assert master.node.append_calls == [(concern, None)]
 
 
 @each(
@@ -90,16 +90,16 @@ def test_write_concern_accepts_three_spellings_in_body_or_query(master, body, qu
 )
 def test_the_timeout_is_given_in_the_body_or_the_query(master, body, query, timeout_s):
     assert master.append(body.encode(), f"/logs{query}").status == 200
-    assert master.node.asked == [(None, timeout_s)]
+    assert master.node.append_calls == [(None, timeout_s)]
 
 
 @each("timeout", ["0", "0.01", "-0.0"])
 def test_append_returns_202_with_acks_when_the_timeout_passes(master, timeout):
     master.node.reachable = 2
     with master.connect() as connection:
-        answer = connection.append(b'{"message":"x","w":3,"timeout":%b}' % timeout.encode())
-        assert answer.status == 202
-        assert answer.body == (
+        response = connection.append(b'{"message":"x","w":3,"timeout":%b}' % timeout.encode())
+        assert response.status == 202
+        assert response.body == (
             b'{"status":"pending","log":{"id":1,"message":"x"},"required":3,'
             b'"acks":["http://127.0.0.1:8000","http://127.0.0.1:8001"]}'
         )
@@ -107,11 +107,11 @@ def test_append_returns_202_with_acks_when_the_timeout_passes(master, timeout):
 
 
 def test_default_timeout_applies_to_appends_without_one():
-    with Served(default_timeout_s=0.0) as served, served.connect() as connection:
-        served.node.reachable = 2
+    with PooledServer(default_timeout_s=0.0) as server, server.connect() as connection:
+        server.node.reachable = 2
         assert connection.append(b'{"message":"x"}').status == 202
         assert connection.append(b'{"message":"x","timeout":0.01}').status == 202
-        assert served.node.asked == [(None, 0.0), (None, 0.01)]
+        assert server.node.append_calls == [(None, 0.0), (None, 0.01)]
 
 
 @each("doubt", [InDoubtReason.DISK_FAILED, InDoubtReason.DISK_HANGS])
@@ -121,9 +121,9 @@ def test_default_timeout_applies_to_appends_without_one():
 )
 def test_append_outcome_is_unknown_when_the_disk_fails(master, body, entries, doubt):
     master.node.doubt = doubt
-    answer = master.append(body)
-    assert answer.status == 500
-    problem = answer.problem()
+    response = master.append(body)
+    assert response.status == 500
+    problem = response.problem()
     assert (problem["type"], problem["id"]) == ("/problems/outcome-unknown", 7)
     assert f"while {entries} being stored" in str(problem["detail"])
 
@@ -132,32 +132,32 @@ def test_append_outcome_is_unknown_when_the_disk_fails(master, body, entries, do
 def test_each_node_refusal_maps_to_its_problem_type(master, reason):
     master.node.refusal = Refused(reason, "what happened, and what to do")
     with master.connect() as connection:
-        answer = connection.append(SEED_BODY)
+        response = connection.append(SEED_BODY)
         kind = PROBLEMS[reason.value]
-        assert answer.status == kind.status
-        assert answer.status in (400, 404, 410, 412, 413, 422, 503, 507)
-        problem = answer.problem()
+        assert response.status == kind.status
+        assert response.status in (400, 404, 410, 412, 413, 422, 503, 507)
+        problem = response.problem()
         assert problem["type"] == f"/problems/{reason.value}"
         assert problem["detail"] == "what happened, and what to do"
         assert problem["retryable"] is kind.is_retryable
-        assert ("retry-after" in answer.headers) is (kind.retry_after_s is not None)
+        assert ("retry-after" in response.headers) is (kind.retry_after_s is not None)
         assert connection.request("GET", "/logs").body == b"[]"
 
 
 def test_empty_node_waiting_for_its_master_returns_a_retryable_error(secondary):
     secondary.node.log_id = None
-    answer = secondary.request("POST", "/logs", SEED_BODY, {"Content-Type": "application/json"})
-    assert (answer.status, answer.problem()["retryable"]) == (503, True)
+    response = secondary.request("POST", "/logs", SEED_BODY, {"Content-Type": "application/json"})
+    assert (response.status, response.problem()["retryable"]) == (503, True)
 
 
 @each("master_url", [None, "http://10.0.0.1:8000"])
 def test_a_secondary_refuses_appends_and_names_the_master(secondary, master_url):
     secondary.node.master_url = master_url
     with secondary.connect() as connection:
-        answer = connection.append(SEED_BODY)
-        assert answer.status == 405
-        assert answer.headers["allow"] == "GET, HEAD"
-        problem = answer.problem()
+        response = connection.append(SEED_BODY)
+        assert response.status == 405
+        assert response.headers["allow"] == "GET, HEAD"
+        problem = response.problem()
         assert problem["type"] == "/problems/not-the-master"
         assert problem["master"] == master_url
         assert master_url is None or master_url in str(problem["detail"])
@@ -166,9 +166,9 @@ def test_a_secondary_refuses_appends_and_names_the_master(secondary, master_url)
 
 def test_internal_error_says_the_append_may_have_been_stored(master, caplog):
     master.node.raises = RuntimeError("planted")
-    answer = master.append(SEED_BODY)
-    assert answer.status == 500
-    assert "may have been stored" in str(answer.problem()["detail"])
+    response = master.append(SEED_BODY)
+    assert response.status == 500
+    assert "may have been stored" in str(response.problem()["detail"])
     wait_until(
         lambda: any("planted" in str(record.exc_info) for record in caplog.records),
         "the traceback is logged",
@@ -178,10 +178,10 @@ def test_internal_error_says_the_append_may_have_been_stored(master, caplog):
 def test_node_failure_reaches_waiting_appends_without_repeated_tracebacks(master, caplog):
     master.node.raises = NodeFailedError("planted")
     with master.connect() as connection:
-        answer = connection.append(SEED_BODY)
-        assert answer.status == 500
-        assert "may have been stored" in str(answer.problem()["detail"])
-        assert connection.request("GET", "/livez").status == 200, "the connection lives on"
+        response = connection.append(SEED_BODY)
+        assert response.status == 500
+        assert "may have been stored" in str(response.problem()["detail"])
+        assert connection.request("GET", "/livez").status == 200, "the connection stays usable"
     assert not any(record.exc_info for record in caplog.records)
 
 
@@ -191,30 +191,30 @@ def test_node_failure_reaches_waiting_appends_without_repeated_tracebacks(master
 JSON = {"Content-Type": "application/json"}
 KEY = "Idempotency-Key"
 HELLO = b'{"message":"hello"}'
-WHOLE = request_bytes("POST", "/logs", HELLO, JSON)
+COMPLETE_REQUEST = request_bytes("POST", "/logs", HELLO, JSON)
 
 
-def _begun(served):
-    return served.on_loop(lambda: served.node.begun_appends)
+def _begun_appends(server):
+    return server.on_loop(lambda: server.node.begun_appends)
 
 
-def _answer(connection):
-    answer = connection.answer()
-    return replace(answer, headers={k: v for k, v in answer.headers.items() if k != "date"})
+def _response_without_date(connection):
+    response = connection.read_response()
+    return replace(response, headers={k: v for k, v in response.headers.items() if k != "date"})
 
 
-def _asked(connection, body=HELLO, headers=None, target="/logs"):
+def _post(connection, body=HELLO, headers=None, target="/logs"):
     connection.send(request_bytes("POST", target, body, JSON if headers is None else headers))
-    return _answer(connection)
+    return _response_without_date(connection)
 
 
-def _asked_in_chunks(connection, body, headers, target):
+def _post_chunked(connection, body, headers, target):
     """Send a chunked body, which forces the ASGI path."""
     chunked = {**headers, "Transfer-Encoding": "chunked"}
     connection.send(request_bytes("POST", target, None, chunked))
     connection.send(b"%x\r\n%b\r\n" % (len(body), body) if body else b"")
     connection.send(b"0\r\n\r\n")
-    return _answer(connection)
+    return _response_without_date(connection)
 
 
 @each(
@@ -245,14 +245,14 @@ def _asked_in_chunks(connection, body, headers, target):
     ],
 )
 def test_append_response_does_not_depend_on_body_framing(target, headers, body):
-    answers, stored, begun = [], [], []
-    for ask in (_asked_in_chunks, _asked):
-        with Served() as served, served.connect() as connection:
-            answers.append(ask(connection, body, headers, target))
-            begun.append(_begun(served))
-            stored.append((served.node.lines, served.node.asked, served.node.keys))
-    assert begun == 2 * [int(answers[0].status in (200, 412))]
-    assert answers[0] == answers[1]
+    responses, stored, begun = [], [], []
+    for post in (_post_chunked, _post):
+        with PooledServer() as server, server.connect() as connection:
+            responses.append(post(connection, body, headers, target))
+            begun.append(_begun_appends(server))
+            stored.append((server.node.lines, server.node.append_calls, server.node.keys))
+    assert begun == 2 * [int(responses[0].status in (200, 412))]
+    assert responses[0] == responses[1]
     assert stored[0] == stored[1]
 
 
@@ -263,39 +263,39 @@ def test_append_response_does_not_depend_on_body_framing(target, headers, body):
 )  # fmt: skip
 def test_read_response_is_the_same_on_the_fast_and_asgi_paths(master, monkeypatch, target):
     master.node.lines = [entry_line(EntryId(i), encode_message(f"m{i}")) for i in (1, 2, 3)]
-    master.node.at_hand_entries = 10
+    master.node.in_memory_entries = 10
     with master.connect() as connection:
         connection.send(request_bytes("GET", target))
-        answer = _answer(connection)
+        response = _response_without_date(connection)
         with monkeypatch.context() as patch:
             patch.setattr(master.app.log_routes.reads, "read_without_task", lambda _: None)
             connection.send(request_bytes("GET", target))
-            assert _answer(connection) == answer
+            assert _response_without_date(connection) == response
 
 
 def test_small_body_arriving_after_its_head_uses_the_fast_path(master):
     with master.connect() as connection:
-        connection.send(WHOLE[:-10])
+        connection.send(COMPLETE_REQUEST[:-10])
         master.on_loop(lambda: None)
-        connection.send(WHOLE[-10:])
-        assert connection.answer().status == 200
-    assert _begun(master) == 1
+        connection.send(COMPLETE_REQUEST[-10:])
+        assert connection.read_response().status == 200
+    assert _begun_appends(master) == 1
 
 
-@each("hangs_up", [False, True])
-async def test_finished_append_releases_its_message(hangs_up):
+@each("disconnects", [False, True])
+async def test_finished_append_releases_its_message(disconnects):
     node = FakeNode()
     request = AppendRequest((HELLO,), None, None)
     before = sys.getrefcount(request)
     finished = asyncio.Event()
     route = AppendRoute(node, Limits(), None, Forwarder(node, PeerClient(), Limits()), Access())
-    one = AppendInProgress(route, request, 9, lambda *_: finished.set(), may_forward=True)
+    append = AppendInProgress(route, request, 9, lambda *_: finished.set(), may_forward=True)
     assert (route.waiting.count, route.waiting.size) == (1, 9)
-    one.begin(None)
-    if hangs_up:
-        one.handle_disconnect()
+    append.begin(None)
+    if disconnects:
+        append.handle_disconnect()
     else:
         await finished.wait()
-    one.handle_disconnect()
+    append.handle_disconnect()
     assert (route.waiting.count, route.waiting.size) == (0, 0)
     assert sys.getrefcount(request) == before

@@ -44,16 +44,16 @@ def test_null_in_an_optional_batch_field_counts_as_absent(message, *, is_lines):
         assert (request.keys, request.topics) == ((), ())
 
 
-def _entries_of(**members):
+def _entry_lists(**fields):
     return st.lists(
-        st.fixed_dictionaries({"message": st.text(max_size=15), **members}),
+        st.fixed_dictionaries({"message": st.text(max_size=15), **fields}),
         min_size=1,
         max_size=LIMITS.batch_entries_max,
         unique_by=lambda entry: entry.get("key", object()),
     )
 
 
-_ENTRIES = _entries_of() | _entries_of(key=st.text(min_size=1, max_size=5))
+_ENTRIES = _entry_lists() | _entry_lists(key=st.text(min_size=1, max_size=5))
 
 
 @given(
@@ -81,11 +81,14 @@ def test_batch_key_is_set_on_the_first_and_last_message():
 
 
 def test_messages_may_be_any_json_and_are_kept_as_their_compact_text():
-    given = [b'{"message":{"b": 1.10, "a":[1, "x y"]}}', b'{"message":7,"topic":"t"}', GOOD]
-    kept = ['{"b":1.10,"a":[1,"x y"]}', "7", "good"]
-    for body, is_lines in ((b"\n".join(given), True), (b"[" + b" , ".join(given) + b"]", False)):
+    entries = [b'{"message":{"b": 1.10, "a":[1, "x y"]}}', b'{"message":7,"topic":"t"}', GOOD]
+    expected = ['{"b":1.10,"a":[1,"x y"]}', "7", "good"]
+    for body, is_lines in (
+        (b"\n".join(entries), True),
+        (b"[" + b" , ".join(entries) + b"]", False),
+    ):
         request = parse(body, is_lines=is_lines)
-        assert [json.loads(message) for message in request.messages] == kept
+        assert [json.loads(message) for message in request.messages] == expected
         assert request.topics == (None, "t", None)
 
 
@@ -133,20 +136,22 @@ BAD_ENTRIES = [
 
 @each("line", [1, 2, 3])
 @each("is_lines", [False, True])
-@each(("bad", "name", "says"), BAD_ENTRIES)
-def test_one_invalid_entry_rejects_the_batch_and_is_identified(bad, name, says, line, *, is_lines):
+@each(("bad", "name", "expected_text"), BAD_ENTRIES)
+def test_one_invalid_entry_rejects_the_batch_and_is_identified(
+    bad, name, expected_text, line, *, is_lines
+):
     entries = [GOOD] * 4
     entries[line - 1] = bad
     body = b"\n".join(entries) if is_lines else b"[" + b",".join(entries) + b"]"
     problem = refused(body, is_lines=is_lines).problem
     assert problem.kind.name == name, problem
     assert problem.extensions["line"] == line
-    assert says in problem.detail
+    assert expected_text in problem.detail
     assert f"{'line' if is_lines else 'entry'} {line}" in problem.detail
 
 
 @each(
-    ("body", "says"),
+    ("body", "expected_text"),
     [
         (b"[]", "without entries"),
         (b" [ \n ] ", "without entries"),
@@ -160,10 +165,10 @@ def test_one_invalid_entry_rejects_the_batch_and_is_identified(bad, name, says, 
         (b"[", "entry 1: it is not JSON"),
     ],
 )
-def test_malformed_array_is_refused(body, says):
+def test_malformed_array_is_refused(body, expected_text):
     problem = refused(body).problem
     assert problem.kind.name == "malformed-json"
-    assert says in problem.detail
+    assert expected_text in problem.detail
 
 
 @each("body", [b"", b"\n", b" \r\n\t\n"])
@@ -172,7 +177,7 @@ def test_lines_without_an_entry_are_refused(body):
 
 
 @each(
-    ("body", "line", "says"),
+    ("body", "line", "expected_text"),
     [
         (GOOD + b"\n\n" + GOOD, 2, "is empty"),
         (b"\n" + GOOD, 1, "is empty"),
@@ -185,10 +190,10 @@ def test_lines_without_an_entry_are_refused(body):
         (b"[" + GOOD + b"]", 1, "it is an array, not an object"),
     ],
 )
-def test_a_line_is_exactly_one_object(body, line, says):
+def test_a_line_is_exactly_one_object(body, line, expected_text):
     problem = refused(body, is_lines=True).problem
     assert problem.extensions["line"] == line
-    assert says in problem.detail
+    assert expected_text in problem.detail
 
 
 @each("is_lines", [False, True])
@@ -227,9 +232,9 @@ def test_duplicate_key_or_entry_key_with_a_batch_key_is_refused():
     problem = refused(twice).problem
     assert (problem.kind.name, problem.extensions) == ("bad-field", {"field": "key", "line": 3})
     assert 'is "k", but entry 1 already has that key' in problem.detail
-    beside = refused(b'[{"message":"a"},{"message":"b","key":"k"}]', query=b"key=k").problem
-    assert (beside.kind.name, beside.extensions["line"]) == ("bad-field", 2)
-    assert "the whole batch also has an idempotency key" in beside.detail
+    with_batch_key = refused(b'[{"message":"a"},{"message":"b","key":"k"}]', query=b"key=k").problem
+    assert (with_batch_key.kind.name, with_batch_key.extensions["line"]) == ("bad-field", 2)
+    assert "the whole batch also has an idempotency key" in with_batch_key.detail
 
 
 # --- size in the storage format -------------------------------------------------------------
@@ -239,8 +244,8 @@ def _largest_in_log(request):
     """Return the size that the batch would have in the log at the highest possible ids."""
     after = Head(Epoch(NUMBER_MAX), EntryId(NUMBER_MAX - len(request.messages)), GENESIS.hash)
     keys = {
-        EntryId(after.last_id + place): key
-        for place, key in enumerate(request.keys, start=1)
+        EntryId(after.last_id + index): key
+        for index, key in enumerate(request.keys, start=1)
         if key is not None
     }
     batch = encode_batch(
@@ -285,17 +290,17 @@ HUGE_ENTRIES = [
 def test_invalid_entry_is_refused_without_building_its_objects(entry, *, is_lines):
     """As Python objects, 4 MiB of such JSON need 100 MB and block the event loop for 0.4 s."""
     body = entry if is_lines else b"[" + entry + b"]"
-    assert _made_by(lambda: refused(body, is_lines=is_lines)) < 3 * len(body)
+    assert _peak_allocation(lambda: refused(body, is_lines=is_lines)) < 3 * len(body)
 
 
 @each("is_lines", [False, True])
 def test_large_json_message_is_read_without_building_its_objects(*, is_lines):
     entry = b'{"message":[' + b"{}," * MANY + b"0]}"
     body = entry if is_lines else b"[" + entry + b"]"
-    assert _made_by(lambda: refused(body, is_lines=is_lines)) < 6 * len(body)
+    assert _peak_allocation(lambda: refused(body, is_lines=is_lines)) < 6 * len(body)
 
 
-def _made_by(call):
+def _peak_allocation(call):
     """Return the peak memory allocated while `call` ran."""
     tracemalloc.start()
     try:

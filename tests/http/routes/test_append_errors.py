@@ -8,20 +8,20 @@ import pytest
 
 from replog.http.limits import Limits
 from replog.node.status import Role
-from tests.http.bad_appends import BAD
+from tests.http.bad_appends import BAD_APPENDS
 from tests.http.each import each
 from tests.http.raw import request_bytes
-from tests.http.served import Served
+from tests.http.server_pool import PooledServer
 from tests.support.waiting import DEADLINE_S
 
 
-@each("bad", BAD)
+@each("bad", BAD_APPENDS)
 def test_invalid_append_gets_a_helpful_error_and_has_no_side_effects(master, bad):
     entries = list(master.node.lines)
     with master.connect() as connection:
-        answer = connection.request("POST", f"/logs{bad.query}", bad.body, bad.headers)
-        _assert_problem(answer, bad.status, bad.name)
-        assert bad.says in str(answer.problem()["detail"])
+        response = connection.request("POST", f"/logs{bad.query}", bad.body, bad.headers)
+        _assert_problem(response, bad.status, bad.name)
+        assert bad.expected_text in str(response.problem()["detail"])
         assert master.node.lines == entries
         after = connection.append(b'{"message":"next"}')
         assert after.status == 200
@@ -47,22 +47,25 @@ def test_json_is_accepted_with_its_own_type_and_with_the_curl_default(master, he
 @each("unit", ["a", "é", "😀", "\\u0000", "\\ud83d\\ude00", '\\"'])
 def test_the_limit_counts_decoded_bytes_and_is_exact(unit):
     size = len(unit.encode()) if not unit.startswith("\\") else {6: 1, 12: 4, 2: 1}[len(unit)]
-    with Served(limits=Limits(message_bytes_max=40)) as served, served.connect() as connection:
+    with (
+        PooledServer(limits=Limits(message_bytes_max=40)) as server,
+        server.connect() as connection,
+    ):
         exact = unit * (40 // size)
         assert connection.append(f'{{"message":"{exact}"}}'.encode()).status == 200
-        answer = connection.append(f'{{"message":"{exact}a"}}'.encode())
-        _assert_problem(answer, 413, "too-large")
-        assert answer.problem()["limit"] == 40
+        response = connection.append(f'{{"message":"{exact}a"}}'.encode())
+        _assert_problem(response, 413, "too-large")
+        assert response.problem()["limit"] == 40
         assert connection.append(b'{"message":"a"}').status == 200
-        assert len(served.node.lines) == 2
+        assert len(server.node.lines) == 2
 
 
 def test_message_of_exactly_one_mebibyte_is_accepted(master):
     message = b"x" * (1 << 20)
     with master.connect() as connection:
-        answer = connection.append(b'{"message":"%b"}' % message)
-        assert answer.status == 200
-        assert message in answer.body
+        response = connection.append(b'{"message":"%b"}' % message)
+        assert response.status == 200
+        assert message in response.body
         assert connection.append(b'{"message":"%bx"}' % message).status == 413
         assert connection.request("GET", "/logs?limit=0").body == b"[]"
 
@@ -71,18 +74,18 @@ def test_message_of_exactly_one_mebibyte_is_accepted(master):
 def test_oversized_body_is_discarded_and_the_connection_stays_open(*, is_chunked):
     body = b'{"message":"%b"}' % (b"x" * (8 << 20))
     limits = Limits(batch_bytes_max=1 << 20)
-    with Served(limits=limits) as served, served.connect() as connection:
+    with PooledServer(limits=limits) as server, server.connect() as connection:
         if is_chunked:
             connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
             for start in range(0, len(body), 1 << 20):
-                piece = body[start : start + (1 << 20)]
-                connection.send(b"%x\r\n%b\r\n" % (len(piece), piece))
+                chunk = body[start : start + (1 << 20)]
+                connection.send(b"%x\r\n%b\r\n" % (len(chunk), chunk))
             connection.send(b"0\r\n\r\n")
         else:
             connection.send(request_bytes("POST", "/logs", body))
-        answer = connection.answer()
-        _assert_problem(answer, 413, "too-large")
-        assert "The body is larger" in str(answer.problem()["detail"])
+        response = connection.read_response()
+        _assert_problem(response, 413, "too-large")
+        assert "The body is larger" in str(response.problem()["detail"])
         assert connection.request("GET", "/logs").body == b"[]"
 
 
@@ -90,12 +93,12 @@ def test_body_too_large_to_discard_gets_an_error_and_closes_the_connection(maste
     with master.connect() as connection:
         connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 10000000000\r\n\r\n")
         connection.send(b"x" * 1_000_000)
-        answer = connection.answer()
-        _assert_problem(answer, 413, "too-large")
-        assert answer.headers["connection"] == "close"
+        response = connection.read_response()
+        _assert_problem(response, 413, "too-large")
+        assert response.headers["connection"] == "close"
         connection.send(b"x" * 1_000_000)  # The client has not read the response yet.
         connection.socket.shutdown(socket.SHUT_WR)
-        assert connection.socket.recv(1) == b"", "closed in order, not reset"
+        assert connection.socket.recv(1) == b"", "the connection is closed gracefully, not reset"
     assert master.request("GET", "/logs").body == b"[]"
 
 
@@ -111,8 +114,8 @@ def test_body_too_large_to_discard_gets_an_error_and_closes_the_connection(maste
 def test_any_error_for_a_huge_body_closes_the_connection(secondary, method, path, status):
     headers = {"Content-Type": "application/json", "Content-Length": "100000000"}
     with secondary.connect() as connection:
-        answer = connection.request(method, path, None, headers)
-        assert (answer.status, answer.headers.get("connection")) == (status, "close")
+        response = connection.request(method, path, None, headers)
+        assert (response.status, response.headers.get("connection")) == (status, "close")
         connection.socket.shutdown(socket.SHUT_WR)
         assert connection.is_closed()
 
@@ -128,9 +131,9 @@ def test_client_that_sends_everything_before_reading_gets_the_error(master):
 def test_an_endless_chunked_body_is_cut_off(master):
     with master.connect() as connection:
         connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
-        piece = b"100000\r\n%b\r\n" % (b"x" * (1 << 20))
+        chunk = b"100000\r\n%b\r\n" % (b"x" * (1 << 20))
         with pytest.raises((BrokenPipeError, ConnectionResetError)):
-            connection.send_again_and_again(piece)
+            connection.send_repeatedly(chunk)
     assert master.node.lines == []
 
 
@@ -140,25 +143,25 @@ def test_server_sends_no_100_continue_for_an_oversized_body(master):
             b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 17000000\r\n"
             b"Expect: 100-continue\r\n\r\n"
         )
-        _assert_problem(connection.answer(), 413, "too-large")
+        _assert_problem(connection.read_response(), 413, "too-large")
 
 
 @each("method", ["PUT", "DELETE", "PATCH", "OPTIONS"])
 @each("role", list(Role))
 def test_other_methods_at_the_log_are_405_with_allow(method, role):
-    with Served(role) as served, served.connect() as connection:
-        answer = connection.request(method, "/logs", b"{}")
-        _assert_problem(answer, 405, "method-not-allowed")
+    with PooledServer(role) as server, server.connect() as connection:
+        response = connection.request(method, "/logs", b"{}")
+        _assert_problem(response, 405, "method-not-allowed")
         allow = "GET, HEAD, POST" if role is Role.MASTER else "GET, HEAD"
-        assert answer.headers["allow"] == allow
+        assert response.headers["allow"] == allow
         assert connection.request("GET", "/logs").body == b"[]"
 
 
-def _assert_problem(answer, status, name):
-    problem = answer.problem()
-    assert (answer.status, problem["status"]) == (status, status), problem
+def _assert_problem(response, status, name):
+    problem = response.problem()
+    assert (response.status, problem["status"]) == (status, status), problem
     assert problem["type"] == f"/problems/{name}"
     assert problem["title"]
     assert isinstance(problem["retryable"], bool)
     assert len(str(problem["detail"])) > 20
-    assert answer.headers["cache-control"] == "no-store"
+    assert response.headers["cache-control"] == "no-store"

@@ -140,7 +140,7 @@ def test_array_is_accepted_however_many_objects_its_messages_have():
     message = {"items": [{"message": number} for number in range(40)]}
     body = json.dumps([{"message": message}] * 5).encode()
     request = parse_append(body, BodyKind.JSON, b"", (), LIMITS)
-    assert [json.loads(json.loads(one)) for one in request.messages] == [message] * 5
+    assert [json.loads(json.loads(item)) for item in request.messages] == [message] * 5
 
 
 def test_error_inside_a_message_names_its_line_and_column():

@@ -130,9 +130,11 @@ def _assert_status(error, *statuses):
     assert error.problem.status in statuses, error
 
 
-@each(("sent", "said"), [("-1", "-1"), ('"1"', '"1"'), ("true", "a boolean")])
-def test_the_detail_of_a_bad_timeout_names_what_was_sent(sent, said):
-    with pytest.raises(HttpError, match=f'The field "timeout" is {said}, and must be a number'):
+@each(("sent", "description"), [("-1", "-1"), ('"1"', '"1"'), ("true", "a boolean")])
+def test_the_detail_of_a_bad_timeout_names_what_was_sent(sent, description):
+    with pytest.raises(
+        HttpError, match=f'The field "timeout" is {description}, and must be a number'
+    ):
         parse(f'{{"message":"m","timeout":{sent}}}'.encode())
 
 
@@ -140,7 +142,7 @@ MUST_BE = "must be a whole number from 1 to the number of nodes"
 
 
 @each(
-    ("w", "query", "says"),
+    ("w", "query", "expected_text"),
     [
         ('"2"', b"", f'"w" is "2", and {MUST_BE}, "majority" or "all": 2 without quotes.'),
         ('"two"', b"", f'"w" is "two", and {MUST_BE}, "majority" or "all".'),
@@ -151,11 +153,11 @@ MUST_BE = "must be a whole number from 1 to the number of nodes"
         ("2", b"writeConcern=2", "is given as w and as writeConcern. Give it once, as w."),
     ],
 )
-def test_the_detail_of_a_bad_write_concern_says_what_is_wrong_with_it(w, query, says):
+def test_the_detail_of_a_bad_write_concern_says_what_is_wrong_with_it(w, query, expected_text):
     body = '{"message":"m"}' if w is None else f'{{"message":"m","w":{w}}}'
     with pytest.raises(HttpError) as caught:
         parse(body.encode(), query)
-    assert caught.value.problem.detail.endswith(says)
+    assert caught.value.problem.detail.endswith(expected_text)
 
 
 LONG = b" " * 65_536
@@ -164,7 +166,7 @@ LONG = b" " * 65_536
 
 @each("before", [b"", LONG])
 @each(
-    ("body", "name", "says"),
+    ("body", "name", "expected_text"),
     [
         (b'{"message":["x"],"other":1}', "bad-field", "unknown"),
         (b'{"w":[],"message":"x"}', "bad-write-concern", '"w" is an array'),
@@ -184,12 +186,12 @@ LONG = b" " * 65_536
         (b"", "malformed-json", ""),
     ],
 )
-def test_large_invalid_body_gets_the_same_error_as_a_small_one(before, body, name, says):
+def test_large_invalid_body_gets_the_same_error_as_a_small_one(before, body, name, expected_text):
     with pytest.raises(HttpError) as caught:
         parse(before + body)
     problem = caught.value.problem
     assert problem.kind.name == name, problem
-    assert says in problem.detail
+    assert expected_text in problem.detail
 
 
 @each(

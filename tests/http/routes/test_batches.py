@@ -5,7 +5,7 @@ import json
 from replog.http.limits import Limits
 from tests.http.each import each
 from tests.http.raw import request_bytes
-from tests.http.served import Served
+from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
 
 JSON = {"Content-Type": "application/json"}
@@ -14,8 +14,8 @@ TEXT = {"Content-Type": "text/plain"}
 TWO = b'[{"message":"one"},{"message":"two"}]'
 
 
-def lines_of(served):
-    return [json.loads(line)["message"] for line in served.node.lines]
+def stored_messages(server):
+    return [json.loads(line)["message"] for line in server.node.lines]
 
 
 @each(
@@ -39,25 +39,25 @@ def lines_of(served):
         ),
     ],
 )
-def test_an_array_and_lines_are_appended_together(master, body, headers):
+def test_json_array_or_ndjson_is_appended_as_one_batch(master, body, headers):
     with master.connect() as connection:
         connection.append(b'{"message":"before"}')
-        answer = connection.request("POST", "/logs", body, headers)
-        assert answer.status == 200
-        assert answer.headers["log-acks"] == "3/3"
-        assert answer.headers["content-type"] == "application/json"
-        assert answer.body == b'{"status":"success","first":2,"last":3,"count":2}'
-        assert lines_of(master) == ["before", "one", "two"]
-    assert len(master.node.asked) == 2, "one append of the node each"
+        response = connection.request("POST", "/logs", body, headers)
+        assert response.status == 200
+        assert response.headers["log-acks"] == "3/3"
+        assert response.headers["content-type"] == "application/json"
+        assert response.body == b'{"status":"success","first":2,"last":3,"count":2}'
+        assert stored_messages(master) == ["before", "one", "two"]
+    assert len(master.node.append_calls) == 2, "each request causes one append on the node"
 
 
 def test_batch_of_one_entry_gets_a_batch_response(master):
-    answer = master.append(b'[{"message":"one"}]')
-    assert answer.body == b'{"status":"success","first":1,"last":1,"count":1}'
+    response = master.append(b'[{"message":"one"}]')
+    assert response.body == b'{"status":"success","first":1,"last":1,"count":1}'
 
 
 @each(
-    ("query", "asked"),
+    ("query", "expected_call"),
     [
         ("", (None, None)),
         ("?w=2", (2, None)),
@@ -66,20 +66,20 @@ def test_batch_of_one_entry_gets_a_batch_response(master):
     ],
 )
 @each(("body", "headers"), [(TWO, JSON), (b"text", TEXT)])
-def test_batch_options_are_read_from_the_query(master, query, asked, body, headers):
+def test_batch_options_are_read_from_the_query(master, query, expected_call, body, headers):
     assert master.request("POST", f"/logs{query}", body, headers).status == 200
-    assert master.node.asked == [asked]
+    assert master.node.append_calls == [expected_call]
 
 
 def test_batch_returns_202_when_its_timeout_passes(master):
     master.node.reachable = 2
-    answer = master.append(TWO, "/logs?w=3&timeout=0")
-    assert answer.status == 202
-    assert answer.body == (
+    response = master.append(TWO, "/logs?w=3&timeout=0")
+    assert response.status == 202
+    assert response.body == (
         b'{"status":"pending","first":1,"last":2,"count":2,"required":3,'
         b'"acks":["http://127.0.0.1:8000","http://127.0.0.1:8001"]}'
     )
-    assert lines_of(master) == ["one", "two"]
+    assert stored_messages(master) == ["one", "two"]
 
 
 @each(
@@ -87,10 +87,10 @@ def test_batch_returns_202_when_its_timeout_passes(master):
 )
 @each("type_", ["text/plain", "text/plain; charset=utf-8", "Text/Plain"])
 def test_plain_text_is_stored_verbatim_as_one_message(master, text, type_):
-    answer = master.request("POST", "/logs", text.encode(), {"Content-Type": type_})
-    assert answer.status == 200
-    assert json.loads(answer.body) == {"status": "success", "log": {"id": 1, "message": text}}
-    assert lines_of(master) == [text]
+    response = master.request("POST", "/logs", text.encode(), {"Content-Type": type_})
+    assert response.status == 200
+    assert json.loads(response.body) == {"status": "success", "log": {"id": 1, "message": text}}
+    assert stored_messages(master) == [text]
 
 
 @each("is_chunked", [False, True])
@@ -112,24 +112,24 @@ def test_leading_byte_order_mark_is_not_stored(master, type_, body, *, is_chunke
     with master.connect() as connection:
         start = f"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Type: {type_}\r\n{head}\r\n\r\n"
         connection.send(start.encode() + sent)
-        assert connection.answer().status == 200
-        assert lines_of(master) == ["x"]
+        assert connection.read_response().status == 200
+        assert stored_messages(master) == ["x"]
 
 
-def refused_of(served, body, headers, name, query=""):
+def assert_refused(server, body, headers, name, query=""):
     """Assert that `body` is rejected with 400, and that the log and connection are unaffected."""
-    before = list(served.node.lines)
-    with served.connect() as connection:
-        answer = connection.request("POST", f"/logs{query}", body, headers)
-        problem = answer.problem()
-        assert (answer.status, problem["type"]) == (400, f"/problems/{name}"), problem
-        assert served.node.lines == before
+    before = list(server.node.lines)
+    with server.connect() as connection:
+        response = connection.request("POST", f"/logs{query}", body, headers)
+        problem = response.problem()
+        assert (response.status, problem["type"]) == (400, f"/problems/{name}"), problem
+        assert server.node.lines == before
         assert connection.append(b'{"message":"next"}').status == 200
     return problem
 
 
 @each(
-    ("body", "says"),
+    ("body", "expected_text"),
     [
         (b"", "is empty"),
         (b"a\xff", "byte 0xff at offset 1"),
@@ -139,16 +139,16 @@ def refused_of(served, body, headers, name, query=""):
         ("order 17".encode("utf-16-le"), "iconv -f UTF-16LE -t UTF-8"),
     ],
 )
-def test_invalid_text_body_is_refused(master, body, says):
-    problem = refused_of(master, body, TEXT, "malformed-text")
-    assert says in str(problem["detail"])
+def test_invalid_text_body_is_refused(master, body, expected_text):
+    problem = assert_refused(master, body, TEXT, "malformed-text")
+    assert expected_text in str(problem["detail"])
 
 
 @each("query", ["w=0", "w=9", "timeout=x", "from=1", "message=x", "expect=-1", "key="])
 @each(("body", "headers"), [(TWO, JSON), (b"text", TEXT)])
 def test_invalid_parameter_rejects_the_whole_batch(master, query, body, headers):
     name = "bad-write-concern" if query.startswith("w") else "bad-parameter"
-    refused_of(master, body, headers, name, f"?{query}")
+    assert_refused(master, body, headers, name, f"?{query}")
 
 
 # --- limits --------------------------------------------------------------------------------
@@ -157,11 +157,11 @@ def test_invalid_parameter_rejects_the_whole_batch(master, query, body, headers)
 def test_batch_limit_is_exactly_ten_thousand_entries(master):
     entries = [b'{"message":"%d"}' % number for number in range(10_000)]
     with master.connect() as connection:
-        answer = connection.append(b"[%b]" % b",".join(entries))
-        assert answer.body == b'{"status":"success","first":1,"last":10000,"count":10000}'
+        response = connection.append(b"[%b]" % b",".join(entries))
+        assert response.body == b'{"status":"success","first":1,"last":10000,"count":10000}'
         more = [*entries, b'{"message":"one too many"}']
-        answer = connection.request("POST", "/logs", b"\n".join(more), LINES)
-        assert (answer.status, answer.problem()["limit"]) == (413, 10_000)
+        response = connection.request("POST", "/logs", b"\n".join(more), LINES)
+        assert (response.status, response.problem()["limit"]) == (413, 10_000)
         assert len(master.node.lines) == 10_000
         assert connection.append(b'{"message":"next"}').status == 200
 
@@ -183,10 +183,10 @@ def _send(connection, body, headers, *, is_chunked):
     head = f"POST /logs HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n{''.join(lines)}\r\n"
     connection.send(head.encode())
     for start in range(0, len(body), 30_000):
-        piece = body[start : start + 30_000]
-        connection.send(b"%x\r\n%b\r\n" % (len(piece), piece))
+        chunk = body[start : start + 30_000]
+        connection.send(b"%x\r\n%b\r\n" % (len(chunk), chunk))
     connection.send(b"0\r\n\r\n")
-    return connection.answer()
+    return connection.read_response()
 
 
 @each("is_chunked", [False, True])
@@ -196,57 +196,63 @@ def test_the_limit_of_a_body_is_exact(headers, size_max, *, is_chunked):
     is_lines = headers == LINES
     limits = Limits(message_bytes_max=1000, batch_bytes_max=size_max)
     assert 60_000 < limits.body_bytes_max < 80_000
-    with Served(limits=limits) as served, served.connect() as connection:
+    with PooledServer(limits=limits) as server, server.connect() as connection:
         body = _body(size_max, is_lines=is_lines)
         assert _send(connection, body, headers, is_chunked=is_chunked).status == 200
-        stored = len(served.node.lines)
-        answer = _send(connection, body + b" ", headers, is_chunked=is_chunked)
-        assert (answer.status, answer.problem()["limit"]) == (413, size_max)
-        assert len(served.node.lines) == stored
+        stored = len(server.node.lines)
+        response = _send(connection, body + b" ", headers, is_chunked=is_chunked)
+        assert (response.status, response.problem()["limit"]) == (413, size_max)
+        assert len(server.node.lines) == stored
         assert connection.append(TWO).status == 200
 
 
 def test_size_limits_apply_to_the_body_and_to_each_message():
-    with Served(limits=SMALL) as served, served.connect() as connection:
+    with PooledServer(limits=SMALL) as server, server.connect() as connection:
         size_max = SMALL.request_body_bytes_max
-        answer = connection.append(b'{"message":"x"}' + b" " * size_max)
-        assert (answer.status, answer.problem()["limit"]) == (413, size_max)
+        response = connection.append(b'{"message":"x"}' + b" " * size_max)
+        assert (response.status, response.problem()["limit"]) == (413, size_max)
         assert connection.request("POST", "/logs", b"x" * 1000, TEXT).status == 200
-        answer = connection.request("POST", "/logs", b"x" * 1001, TEXT)
-        assert (answer.status, answer.problem()["limit"]) == (413, 1000)
+        response = connection.request("POST", "/logs", b"x" * 1001, TEXT)
+        assert (response.status, response.problem()["limit"]) == (413, 1000)
         long = b'{"message":"%b"}' % (b"x" * 1001)
-        answer = connection.append(b"[%b,%b]" % (b'{"message":"x"}', long))
-        problem = answer.problem()
-        assert (answer.status, problem["limit"], problem["line"]) == (413, 1000, 2)
-        assert len(served.node.lines) == 1
+        response = connection.append(b"[%b,%b]" % (b'{"message":"x"}', long))
+        problem = response.problem()
+        assert (response.status, problem["limit"], problem["line"]) == (413, 1000, 2)
+        assert len(server.node.lines) == 1
 
 
 def test_batches_count_among_the_bytes_in_flight_and_the_waiting_appends():
     limits = Limits(message_bytes_max=1000, request_bytes_max=80_000, waiting_appends_max=2)
-    with Served(limits=limits) as served, served.connect() as holder, served.connect() as other:
-        served.node.reachable = 2
+    with (
+        PooledServer(limits=limits) as server,
+        server.connect() as holder,
+        server.connect() as other,
+    ):
+        server.node.reachable = 2
         body = _body(60_000, is_lines=False)
         holder.send(request_bytes("POST", "/logs?w=3", body))
-        wait_until(lambda: served.node.waiting == 1, "it waits")
-        assert served.app.log_routes.appends.bytes_in_flight == 60_000
-        answer = other.append(body)
-        assert (answer.status, answer.problem()["type"]) == (503, "/problems/overloaded")
-        with served.connect() as second:
+        wait_until(lambda: server.node.waiting == 1, "the append waits")
+        assert server.app.log_routes.appends.bytes_in_flight == 60_000
+        response = other.append(body)
+        assert (response.status, response.problem()["type"]) == (503, "/problems/overloaded")
+        with server.connect() as second:
             second.send(request_bytes("POST", "/logs?w=3", TWO))
-            wait_until(lambda: served.node.waiting == 2, "it waits too")
-            answer = other.append(TWO)
-            assert (answer.status, answer.problem()["type"]) == (503, "/problems/overloaded")
-            assert other.append(TWO, "/logs?w=1").status == 200, "it waits for nobody"
-            stored = len(served.node.lines)
+            wait_until(lambda: server.node.waiting == 2, "the second append waits")
+            response = other.append(TWO)
+            assert (response.status, response.problem()["type"]) == (503, "/problems/overloaded")
+            assert other.append(TWO, "/logs?w=1").status == 200, (
+                "an append with w=1 is not limited by waiting appends"
+            )
+            stored = len(server.node.lines)
             assert stored == 64
-            served.on_loop(served.node.release)
-            assert second.answer().status == holder.answer().status == 200
+            server.on_loop(server.node.release)
+            assert second.read_response().status == holder.read_response().status == 200
         assert other.append(TWO).status == 200
 
 
 def test_batch_size_is_also_limited_by_the_bytes_in_flight():
     limits = Limits(message_bytes_max=1000, request_bytes_max=80_000)
-    with Served(limits=limits) as served, served.connect() as connection:
-        answer = connection.append(_body(80_001, is_lines=False))
-        assert (answer.status, answer.problem()["limit"]) == (413, 80_000)
-        assert served.node.lines == []
+    with PooledServer(limits=limits) as server, server.connect() as connection:
+        response = connection.append(_body(80_001, is_lines=False))
+        assert (response.status, response.problem()["limit"]) == (413, 80_000)
+        assert server.node.lines == []

@@ -11,25 +11,25 @@ from replog.node.status import Happening, Role
 from replog.tokens import Right, TokenIdentity
 from tests.http.each import each
 from tests.http.fake_node import TIME
-from tests.http.schema_check import faults
+from tests.http.schema_check import schema_violations
 from tests.support.quiet_server import QuietServer
 
 SCHEMAS = schemas()
 
 
-def told(served, query=""):
-    answer = served.request("GET", f"/cluster{query}")
-    assert answer.status == 200, answer.body
-    value = json.loads(answer.body)
-    assert faults(value, {"$ref": "#/components/schemas/ClusterView"}, SCHEMAS) == []
+def get_cluster(server, query=""):
+    response = server.request("GET", f"/cluster{query}")
+    assert response.status == 200, response.body
+    value = json.loads(response.body)
+    assert schema_violations(value, {"$ref": "#/components/schemas/ClusterView"}, SCHEMAS) == []
     return value
 
 
-def entries(served, query):
-    return told(served, f"?self=1&{query}")["nodes"][0]["entries"]
+def entries(server, query):
+    return get_cluster(server, f"?self=1&{query}")["nodes"][0]["entries"]
 
 
-def shown(id, message, *, is_cut=False, topic=None):
+def entry_view(id, message, *, is_cut=False, topic=None):
     return {"id": id, "message": message, "is_cut": is_cut, "topic": topic, "time": TIME}
 
 
@@ -38,16 +38,16 @@ def test_cluster_returns_truncated_entries_from_the_end_or_from_an_id(master):
         for message in ("one", "<b>two</b>", "žluťoučký", "x" * 5000):
             body = json.dumps({"message": message}).encode()
             assert connection.request("POST", "/logs", body).status == 200
-    master.node.indexed.by_id[3] = "letters"
+    master.node.topic_index.by_id[3] = "letters"
     assert entries(master, "last=0") == []
     assert entries(master, "last=2&cut=3") == [
-        shown(3, "žlu", is_cut=True, topic="letters"),
-        shown(4, "xxx", is_cut=True),
+        entry_view(3, "žlu", is_cut=True, topic="letters"),
+        entry_view(4, "xxx", is_cut=True),
     ]
-    assert entries(master, "last=2&from=1") == [shown(1, "one"), shown(2, "<b>two</b>")]
-    assert entries(master, "last=9&from=4&cut=1000") == [shown(4, "x" * 1000, is_cut=True)]
+    assert entries(master, "last=2&from=1") == [entry_view(1, "one"), entry_view(2, "<b>two</b>")]
+    assert entries(master, "last=9&from=4&cut=1000") == [entry_view(4, "x" * 1000, is_cut=True)]
     read = master.node.chunks_read
-    assert entries(master, "from=4&cut=1") == [shown(4, "x", is_cut=True)]
+    assert entries(master, "from=4&cut=1") == [entry_view(4, "x", is_cut=True)]
     assert master.node.chunks_read == read, "long entries are read once"
     assert entries(master, "from=5") == []
     master.node.damaged_id = 2
@@ -56,18 +56,18 @@ def test_cluster_returns_truncated_entries_from_the_end_or_from_an_id(master):
 
 @each("query", ["last=101", "cut=1001", "from=0", "self=2", "after=x", "url=1"])
 def test_invalid_cluster_parameter_is_named_in_the_error(master, query):
-    answer = master.request("GET", f"/cluster?{query}")
-    assert (answer.status, answer.problem()["parameter"]) == (400, query.partition("=")[0])
+    response = master.request("GET", f"/cluster?{query}")
+    assert (response.status, response.problem()["parameter"]) == (400, query.partition("=")[0])
 
 
 @contextmanager
-def answering(status, headers):
+def fixed_response_server(status, headers):
     """Serve a fixed response, and yield the server's URL and the paths requested from it."""
-    asked = []
+    paths = []
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
-            asked.append(self.path)
+            paths.append(self.path)
             self.send_response(status)
             for header in headers.items():
                 self.send_header(*header)
@@ -75,14 +75,14 @@ def answering(status, headers):
             self.end_headers()
             self.wfile.write(b"{}")
 
-        def log_message(self, *given):
+        def log_message(self, *arguments):
             pass
 
     with QuietServer(("127.0.0.1", 0), Handler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         try:
-            yield f"http://127.0.0.1:{server.server_port}", asked
+            yield f"http://127.0.0.1:{server.server_port}", paths
         finally:
             server.shutdown()
             thread.join()
@@ -91,25 +91,25 @@ def answering(status, headers):
 def test_node_is_up_if_it_sends_any_response(master, secondary):
     """An older version lacks the route, and redirects are not followed."""
     with (
-        answering(404, {}) as (old, asked_old),
-        answering(200, {}) as (elsewhere, asked_elsewhere),
-        answering(302, {"Location": f"{elsewhere}/cluster"}) as (moved, asked_moved),
+        fixed_response_server(404, {}) as (old, old_paths),
+        fixed_response_server(200, {}) as (elsewhere, elsewhere_paths),
+        fixed_response_server(302, {"Location": f"{elsewhere}/cluster"}) as (moved, moved_paths),
     ):
-        master.lead(secondary.url, old, moved)
-        nodes = told(master, "?last=3")["nodes"]
+        master.set_secondaries(secondary.url, old, moved)
+        nodes = get_cluster(master, "?last=3")["nodes"]
     assert [node["url"] for node in nodes] == [master.url, secondary.url, old, moved]
     assert [node["self"] for node in nodes] == [True, False, False, False]
     assert all(node["is_up"] for node in nodes)
     assert [node["status"] for node in nodes] == ["ok", "ok", None, None]
     assert [node["role"] for node in nodes] == ["master", *["secondary"] * 3]
-    [question] = asked_old
-    assert question.endswith("self=1")
-    assert asked_moved == [question]
-    assert asked_elsewhere == []
+    [path] = old_paths
+    assert path.endswith("self=1")
+    assert moved_paths == [path]
+    assert elsewhere_paths == []
 
 
 def test_unreachable_node_is_not_up_and_shown_as_the_master_sees_it(master):
-    [own, *others] = told(master)["nodes"]
+    [own, *others] = get_cluster(master)["nodes"]
     assert own["is_up"]
     assert [node["is_up"] for node in others] == [False, False]
     assert [node["link"] for node in others] == ["streaming", "down"]
@@ -122,21 +122,21 @@ def test_master_with_the_higher_epoch_reports_the_replication_state():
 
     third = ClusterView((NodeView("elsewhere", role=Role.SECONDARY, last_id=7, lag=None),))
     views = {"a": master("a", 1, 100), "b": master("b", 2, 3), "c": third}
-    [*_, copy] = merge_views(("b", "a", "c"), views, own_url="c").nodes
-    assert (copy.url, copy.last_id, copy.lag, copy.is_self) == ("c", 7, 3, True)
+    [*_, follower] = merge_views(("b", "a", "c"), views, own_url="c").nodes
+    assert (follower.url, follower.last_id, follower.lag, follower.is_self) == ("c", 7, 3, True)
 
 
 def test_events_include_full_disks_and_elections_of_every_node():
-    def told(url, role, *kinds):
+    def report(url, role, *kinds):
         events = tuple(Happening(seq, "", f"{url} to itself", kind) for seq, kind in kinds)
         return ClusterView((NodeView(url, role=role),), events=events)
 
     views = {
-        "a": told("a", Role.MASTER, (1, "started"), (5, "behind")),
-        "b": told("b", Role.SECONDARY, (2, "started"), (3, "elected"), (4, "disk-full")),
+        "a": report("a", Role.MASTER, (1, "started"), (5, "behind")),
+        "b": report("b", Role.SECONDARY, (2, "started"), (3, "elected"), (4, "disk-full")),
     }
     events = merge_views(("a", "b"), views, own_url="b").events
-    assert [(one.node, one.kind) for one in events] == [
+    assert [(item.node, item.kind) for item in events] == [
         ("a to itself", "started"),
         ("b", "elected"),
         ("b", "disk-full"),
@@ -152,6 +152,6 @@ def test_topic_limited_token_sees_only_entries_of_its_topics():
     )
     view = ClusterView((NodeView("a", entries=entries), NodeView("b")))
     holder = TokenIdentity("orders", {Right.READ: ("order-",), Right.MONITOR: ("",)})
-    told = redact_view(holder, view)
-    assert [node.entries for node in told.nodes] == [entries[:1], None]
-    assert told.rights == ("read", "monitor")
+    redacted = redact_view(holder, view)
+    assert [node.entries for node in redacted.nodes] == [entries[:1], None]
+    assert redacted.rights == ("read", "monitor")

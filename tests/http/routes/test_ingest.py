@@ -11,7 +11,7 @@ import pytest
 from replog.core.effects import InDoubtReason, RefusalReason, Refused
 from replog.http.limits import Limits
 from replog.http.routes.ingest_body import parse_batches
-from tests.http.served import Served
+from tests.http.server_pool import PooledServer
 from tests.support.waiting import DEADLINE_S, wait_until
 
 JSON = {"Content-Type": "application/json"}
@@ -19,21 +19,21 @@ GZIP = {**JSON, "Content-Encoding": "gzip"}
 SMALL = Limits(message_bytes_max=1000, batch_entries_max=2, request_bytes_max=100_000)
 
 
-def post(served, body, target="/ingest/t", headers=JSON):
-    return served.request("POST", target, body, headers)
+def post(server, body, target="/ingest/t", headers=JSON):
+    return server.request("POST", target, body, headers)
 
 
-def stored(served):
-    return [json.loads(line)["message"] for line in served.node.lines]
+def stored(server):
+    return [json.loads(line)["message"] for line in server.node.lines]
 
 
 def test_response_counts_records_across_batches_and_reports_truncation():
-    with Served(limits=SMALL) as served:
-        assert json.loads(post(served, b"[]").body) == {"status": "success", "count": 0}
-        response = json.loads(post(served, b'[1,2,"%b",4,5]' % (b"x" * 1001)).body)
+    with PooledServer(limits=SMALL) as server:
+        assert json.loads(post(server, b"[]").body) == {"status": "success", "count": 0}
+        response = json.loads(post(server, b'[1,2,"%b",4,5]' % (b"x" * 1001)).body)
         assert response == {"status": "success", "count": 5, "first": 1, "last": 5, "truncated": 1}
-        assert stored(served)[3:] == ["4", "5"]
-        assert served.app.log_routes.appends.bytes_in_flight == 0
+        assert stored(server)[3:] == ["4", "5"]
+        assert server.app.log_routes.appends.bytes_in_flight == 0
 
 
 @pytest.mark.parametrize(
@@ -58,10 +58,10 @@ def test_response_counts_records_across_batches_and_reports_truncation():
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_bad_request_stores_nothing_and_holds_no_memory(target, body, headers, status):
-    with Served(limits=SMALL) as served:
-        assert post(served, body, target, headers).problem()["status"] == status
-        assert stored(served) == []
-        assert served.app.log_routes.appends.bytes_in_flight == 0
+    with PooledServer(limits=SMALL) as server:
+        assert post(server, body, target, headers).problem()["status"] == status
+        assert stored(server) == []
+        assert server.app.log_routes.appends.bytes_in_flight == 0
 
 
 @pytest.mark.parametrize(
@@ -73,26 +73,29 @@ def test_bad_request_stores_nothing_and_holds_no_memory(target, body, headers, s
     ],
 )
 def test_failure_that_a_retry_may_cure_is_a_503(fault, value, name):
-    with Served(limits=SMALL) as served, patch("replog.http.routes.ingest.APPEND_TIMEOUT_S", 0):
-        setattr(served.node, fault, value)
-        response = post(served, b"[1,2,3]")
+    with (
+        PooledServer(limits=SMALL) as server,
+        patch("replog.http.routes.ingest.APPEND_TIMEOUT_S", 0),
+    ):
+        setattr(server.node, fault, value)
+        response = post(server, b"[1,2,3]")
         assert response.status == response.problem()["status"] == 503
         assert response.problem()["type"] == f"/problems/{name}"
         assert "retry-after" in response.headers
-        assert served.app.log_routes.appends.bytes_in_flight == 0
+        assert server.app.log_routes.appends.bytes_in_flight == 0
 
 
 def test_failure_of_a_later_batch_says_how_many_records_were_stored():
-    with Served(limits=SMALL) as served:
-        append = served.node.append
+    with PooledServer(limits=SMALL) as server:
+        append = server.node.append
 
         async def append_then_fill_the_disk(*arguments, **options):
             outcome = await append(*arguments, **options)
-            served.node.refusal = Refused(RefusalReason.DISK_FULL, "full")
+            server.node.refusal = Refused(RefusalReason.DISK_FULL, "full")
             return outcome
 
-        served.node.append = append_then_fill_the_disk
-        problem = post(served, b"[1,2,3]").problem()
+        server.node.append = append_then_fill_the_disk
+        problem = post(server, b"[1,2,3]").problem()
         assert (problem["status"], problem["retryable"]) == (503, False)
         assert "first 2 records" in problem["detail"]
 
@@ -106,20 +109,23 @@ def test_inflated_body_counts_against_the_budget_while_the_node_keeps_serving():
 
     body = gzip.compress(b"{}".ljust(60_000))
     with (
-        Served(limits=SMALL) as served,
+        PooledServer(limits=SMALL) as server,
         patch("replog.http.routes.ingest.parse_batches", parse_later),
         ThreadPoolExecutor() as pool,
     ):
-        first = pool.submit(post, served, body, headers=GZIP)
-        wait_until(lambda: served.app.log_routes.appends.bytes_in_flight == 60_000, "it inflates")
-        refused = post(served, b"{}".ljust(60_000))
+        first = pool.submit(post, server, body, headers=GZIP)
+        wait_until(
+            lambda: server.app.log_routes.appends.bytes_in_flight == 60_000,
+            "the inflated body is counted",
+        )
+        refused = post(server, b"{}".ljust(60_000))
         may_parse.set()
         assert refused.problem()["type"] == "/problems/overloaded"
         assert first.result().status == 200
 
 
 def test_timeout_parameter_is_ignored_and_requests_are_counted():
-    with Served() as served:
+    with PooledServer() as served:
         assert post(served, b"{}", "/ingest/t?timeout=30s").status == 200
         assert post(served, b"{").status == 400
         assert +served.app.log_routes.appends.outcomes == {"ok": 1, "malformed-json": 1}
@@ -134,7 +140,7 @@ def test_small_body_that_is_slow_to_parse_is_parsed_in_the_thread(body):
         threads.append(threading.current_thread().name)
         return batches
 
-    with Served() as served, patch("replog.http.routes.ingest.parse_batches", record_thread):
+    with PooledServer() as served, patch("replog.http.routes.ingest.parse_batches", record_thread):
         assert post(served, body).status == 200
         assert len(stored(served)) == 2
     assert [name.startswith("replog-ingest") for name in threads] == [True]

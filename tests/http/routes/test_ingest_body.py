@@ -25,7 +25,7 @@ def batches(body, media_type=JSON, *, split=None, is_otlp=False, fields=None, **
 
 
 def records(*arguments, **options):
-    return [json.loads(one) for batch in batches(*arguments, **options) for one in batch.messages]
+    return [json.loads(item) for batch in batches(*arguments, **options) for item in batch.messages]
 
 
 def refusal_status(function, *arguments, **options):
@@ -80,7 +80,7 @@ def test_scanner_finds_the_values_that_the_standard_library_wrote(monkeypatch):
         values = [random_value(rng) for _ in range(rng.randrange(6))]
         indent = rng.choice([None, 1])
         array = json.dumps(values, indent=indent).encode()
-        sequence = rng.choice(" \n").join(json.dumps(one, indent=indent) for one in values)
+        sequence = rng.choice(" \n").join(json.dumps(item, indent=indent) for item in values)
         assert [*map(json.loads, ingest_json.array_elements(array))] == values
         assert [*map(json.loads, ingest_json.split_values(sequence.encode()))] == values
 
@@ -105,7 +105,7 @@ def test_oversized_record_is_replaced_by_a_description():
 
 
 def test_batches_and_requests_keep_their_limits(monkeypatch):
-    assert [len(one.messages) for one in batches(b"1 2 3", batch_bytes_max=140)] == [2, 1]
+    assert [len(item.messages) for item in batches(b"1 2 3", batch_bytes_max=140)] == [2, 1]
     limits = {"message_bytes_max": 10, "request_bytes_max": 70_000}
     assert refusal_status(batches, b"\0\0\0\0\0\0\n" * 2000, "", **limits) == 413
     monkeypatch.setattr(ingest_body, "RECORDS_MAX", 3)
@@ -141,7 +141,7 @@ def test_compressed_body_is_inflated_up_to_the_limit():
 def test_keys_repeat_only_for_the_same_id_and_records():
     def keys(body, delivery_id, **options):
         fields = {b"webhook-id": delivery_id}
-        return [one.key for one in batches(body, fields=fields, batch_entries_max=1, **options)]
+        return [item.key for item in batches(body, fields=fields, batch_entries_max=1, **options)]
 
     body = b'{"r":[1,1]}'
     assert keys(body, b"") == [None]

@@ -12,158 +12,175 @@ import pytest
 from replog.core.membership import Member, Members
 from replog.core.types import LogId, NodeId
 from replog.node.status import Role
-from tests.http.served import Served
+from tests.http.server_pool import PooledServer
 
 JSON = {"Content-Type": "application/json"}
 A, B, C, NEW = (NodeId(letter * 32) for letter in "abcd")
 
 
-def become(served, node_id, **changes):
+def set_identity(server, node_id, **changes):
     """Give a fake node its own identity. `changes` overrides fields of its health."""
-    health = served.node.health
-    told = {"node_id": node_id, **changes}
-    served.node.health = lambda: replace(health(), **told)
+    health = server.node.health
+    overrides = {"node_id": node_id, **changes}
+    server.node.health = lambda: replace(health(), **overrides)
 
 
 @pytest.fixture(autouse=True)
 def third(master, secondary):
     """A third voter that is connected to the master."""
-    with Served(Role.SECONDARY) as third:
-        all_ = {A: master, B: secondary, C: third}
-        listed = Members(1, tuple(Member(one, at.url, at.url, True) for one, at in all_.items()))
+    with PooledServer(Role.SECONDARY) as third:
+        servers = {A: master, B: secondary, C: third}
+        listed = Members(
+            1, tuple(Member(member, at.url, at.url, True) for member, at in servers.items())
+        )
         row = master.node.health().secondaries[0]
-        seen = tuple(replace(row, url=all_[one].url, node_id=one) for one in (B, C))
-        for node_id, one in all_.items():
-            one.node.url, one.node.membership, one.node.has_failover = one.url, listed, True
-            one.node.master_url = None if one is master else master.url
-            one.others |= {at.url for at in all_.values()}
-            become(one, node_id, secondaries=seen if one is master else ())
+        secondaries = tuple(
+            replace(row, url=servers[member].url, node_id=member) for member in (B, C)
+        )
+        for node_id, member in servers.items():
+            member.node.url, member.node.membership, member.node.has_failover = (
+                member.url,
+                listed,
+                True,
+            )
+            member.node.master_url = None if member is master else master.url
+            member.allowed_urls |= {at.url for at in servers.values()}
+            set_identity(member, node_id, secondaries=secondaries if member is master else ())
         yield third
 
 
 @pytest.fixture
 def newcomer(master):
-    with Served(Role.SECONDARY) as newcomer:
-        master.others.add(newcomer.url)
-        become(newcomer, NEW, log_id=None)
+    with PooledServer(Role.SECONDARY) as newcomer:
+        master.allowed_urls.add(newcomer.url)
+        set_identity(newcomer, NEW, log_id=None)
         yield newcomer
 
 
-def ask(served, method, target="/members", node=None):
+def call_members(server, method, target="/members", node=None):
     body = None if node is None else json.dumps({"node": node}).encode()
-    return served.request(method, target, body, {} if body is None else JSON)
+    return server.request(method, target, body, {} if body is None else JSON)
 
 
-def urls(answer):
-    assert answer.status in (200, 202), answer
-    return [one["url"] for one in json.loads(answer.body)["nodes"]]
+def urls(response):
+    assert response.status in (200, 202), response
+    return [item["url"] for item in json.loads(response.body)["nodes"]]
 
 
-def refused(answer, name="change-refused"):
-    problem = answer.problem()
-    assert problem["type"] == f"/problems/{name}", answer
+def refused(response, name="change-refused"):
+    problem = response.problem()
+    assert problem["type"] == f"/problems/{name}", response
     return str(problem["detail"])
 
 
-def lose(master, url):
+def make_unreachable(master, url):
     """Make the node at `url` unreachable for the master."""
     health = master.node.health()
-    seen = [
-        replace(one, health="UNHEALTHY") if one.url == url else one for one in health.secondaries
+    secondaries = [
+        replace(item, health="UNHEALTHY") if item.url == url else item
+        for item in health.secondaries
     ]
-    become(master, A, secondaries=tuple(seen))
+    set_identity(master, A, secondaries=tuple(secondaries))
 
 
 def test_every_node_lists_the_members_as_the_master_sees_them(master, secondary):
-    told = json.loads(ask(master, "GET").body)
-    assert told["number"] == 1
-    assert [one["node_id"] for one in told["nodes"]] == [A, B, C]
-    assert [one["master"] for one in told["nodes"]] == [True, False, False]
-    assert [one["lag"] for one in told["nodes"]] == [0, 0, 0]
-    assert json.loads(ask(secondary, "GET").body) == told
+    view = json.loads(call_members(master, "GET").body)
+    assert view["number"] == 1
+    assert [item["node_id"] for item in view["nodes"]] == [A, B, C]
+    assert [item["master"] for item in view["nodes"]] == [True, False, False]
+    assert [item["lag"] for item in view["nodes"]] == [0, 0, 0]
+    assert json.loads(call_members(secondary, "GET").body) == view
 
 
 def test_node_without_a_master_lists_its_own_view(secondary):
     secondary.node.master_url = "http://127.0.0.1:1"
-    nodes = json.loads(ask(secondary, "GET").body)["nodes"]
-    assert [one["lag"] for one in nodes] == [None, None, None]
+    nodes = json.loads(call_members(secondary, "GET").body)["nodes"]
+    assert [item["lag"] for item in nodes] == [None, None, None]
 
 
 @pytest.mark.parametrize("at", ["master", "secondary"])
 def test_members_can_be_added_and_removed_through_any_node(request, master, newcomer, at):
-    asked = request.getfixturevalue(at)
-    answer = ask(asked, "POST", node=newcomer.url + "/")
-    assert (answer.status, urls(answer)[3:]) == (200, [newcomer.url])
-    assert f"{newcomer.url} is already a member." in refused(ask(asked, "POST", node=newcomer.url))
-    answer = ask(asked, "DELETE", f"/members?node={newcomer.url}")
-    assert (answer.status, len(urls(answer))) == (200, 3)
+    target_node = request.getfixturevalue(at)
+    response = call_members(target_node, "POST", node=newcomer.url + "/")
+    assert (response.status, urls(response)[3:]) == (200, [newcomer.url])
+    assert f"{newcomer.url} is already a member." in refused(
+        call_members(target_node, "POST", node=newcomer.url)
+    )
+    response = call_members(target_node, "DELETE", f"/members?node={newcomer.url}")
+    assert (response.status, len(urls(response))) == (200, 3)
     assert master.node.membership.number == 3
 
 
 def test_slow_membership_change_returns_202(master, newcomer):
-    master.node.changes_wait = True
-    assert ask(master, "POST", node=newcomer.url).status == 202
-    assert "becomes a voter" in refused(ask(master, "POST", node=newcomer.url))
+    master.node.delays_changes = True
+    assert call_members(master, "POST", node=newcomer.url).status == 202
+    assert "becomes a voter" in refused(call_members(master, "POST", node=newcomer.url))
 
 
 def test_removal_returns_202_until_it_is_committed(master):
     master.node.stale_members = master.node.membership
     for _ in range(2):
-        answer = ask(master, "DELETE", f"/members?node={C}")
-        assert (answer.status, json.loads(answer.body)["committed"]) == (202, False)
+        response = call_members(master, "DELETE", f"/members?node={C}")
+        assert (response.status, json.loads(response.body)["committed"]) == (202, False)
     master.node.stale_members = None
-    assert json.loads(ask(master, "GET").body)["committed"] is True
+    assert json.loads(call_members(master, "GET").body)["committed"] is True
 
 
 def test_node_that_cannot_join_is_refused_with_the_reason(master, secondary, newcomer):
-    assert "cannot reach a node" in refused(ask(master, "POST", node="http://127.0.0.1:1"))
-    become(newcomer, NEW, log_id=LogId("another"))
-    assert "already has a different log" in refused(ask(master, "POST", node=newcomer.url))
-    become(newcomer, B)
+    assert "cannot reach a node" in refused(call_members(master, "POST", node="http://127.0.0.1:1"))
+    set_identity(newcomer, NEW, log_id=LogId("another"))
+    assert "already has a different log" in refused(call_members(master, "POST", node=newcomer.url))
+    set_identity(newcomer, B)
     assert f"already a member, as {secondary.url}" in refused(
-        ask(master, "POST", node=newcomer.url)
+        call_members(master, "POST", node=newcomer.url)
     )
-    assert "not a valid node URL" in refused(ask(master, "POST", node="somewhere"), "bad-field")
+    assert "not a valid node URL" in refused(
+        call_members(master, "POST", node="somewhere"), "bad-field"
+    )
     assert len(master.node.membership.nodes) == 3
 
 
 def test_removal_that_would_lose_the_quorum_is_refused(master, secondary, third):
-    lose(master, third.url)
+    make_unreachable(master, third.url)
     for leaving in (master, secondary):
-        why = refused(ask(master, "DELETE", f"/members?node={leaving.url}"))
-        assert f"cannot reach {third.url}" in why
-    assert urls(ask(master, "DELETE", f"/members?node={C}")) == [master.url, secondary.url]
+        detail = refused(call_members(master, "DELETE", f"/members?node={leaving.url}"))
+        assert f"cannot reach {third.url}" in detail
+    assert urls(call_members(master, "DELETE", f"/members?node={C}")) == [master.url, secondary.url]
 
 
 def test_last_voter_cannot_be_removed(master):
     master.node.membership = Members(4, master.node.membership.nodes[:1])
-    assert "Add another node first" in refused(ask(master, "DELETE", f"/members?node={A}"))
+    assert "Add another node first" in refused(call_members(master, "DELETE", f"/members?node={A}"))
 
 
 def test_removing_the_master_transfers_leadership_first(master, secondary, third):
     """The request is sent both to the master itself and through a secondary."""
-    seen = master.node.health().secondaries
+    secondaries = master.node.health().secondaries
 
     async def hand_over(to=None, *, timeout_s):
         del to, timeout_s
         master.node.role, master.node.master_url = Role.SECONDARY, secondary.url
         secondary.node.role, secondary.node.master_url = Role.MASTER, None
         third.node.master_url = secondary.url
-        become(secondary, B, secondaries=(replace(seen[1]), replace(seen[0], node_id=A)))
+        set_identity(
+            secondary, B, secondaries=(replace(secondaries[1]), replace(secondaries[0], node_id=A))
+        )
         return True
 
     master.node.transfer_leadership = hand_over
-    answer = ask(third, "DELETE", f"/members?node={master.url}")
-    assert urls(answer) == [secondary.url, third.url]
+    response = call_members(third, "DELETE", f"/members?node={master.url}")
+    assert urls(response) == [secondary.url, third.url]
 
 
 def test_leadership_transfers_only_to_a_reachable_voter(master, secondary, third):
-    assert ask(master, "PUT", "/members/master", node=master.url).status == 200
-    lose(master, third.url)
-    assert "cannot reach" in refused(ask(master, "PUT", "/members/master", node=third.url))
-    master.node.hands_over = False
-    assert "still the master" in refused(ask(master, "PUT", "/members/master", node=secondary.url))
-    refused(ask(master, "PUT", "/members/master", node="http://b"), "unknown-node")
+    assert call_members(master, "PUT", "/members/master", node=master.url).status == 200
+    make_unreachable(master, third.url)
+    assert "cannot reach" in refused(call_members(master, "PUT", "/members/master", node=third.url))
+    master.node.can_transfer_leadership = False
+    assert "still the master" in refused(
+        call_members(master, "PUT", "/members/master", node=secondary.url)
+    )
+    refused(call_members(master, "PUT", "/members/master", node="http://b"), "unknown-node")
 
 
 def test_change_is_refused_until_the_initial_membership_exists(master, monkeypatch):
@@ -176,19 +193,19 @@ def test_change_is_refused_until_the_initial_membership_exists(master, monkeypat
     )
     monkeypatch.setattr("replog.http.forwarding.MASTER_WAIT_TIMEOUT_S", 0.2)
     assert "which node is missing" in refused(
-        ask(master, "DELETE", f"/members?node={C}"), "not-ready"
+        call_members(master, "DELETE", f"/members?node={C}"), "not-ready"
     )
     monkeypatch.undo()
     threading.Timer(0.1, setattr, (node, "membership", listed)).start()
-    assert len(urls(ask(master, "DELETE", f"/members?node={C}"))) == 2
+    assert len(urls(call_members(master, "DELETE", f"/members?node={C}"))) == 2
 
 
 def test_fixed_master_error_explains_how_to_enable_failover(master, secondary):
-    for served in (master, secondary):
-        served.node.membership, served.node.has_failover = None, False
+    for server in (master, secondary):
+        server.node.membership, server.node.has_failover = None, False
         assert "--failover on" in refused(
-            ask(served, "POST", node="http://127.0.0.1:1"), "fixed-master"
+            call_members(server, "POST", node="http://127.0.0.1:1"), "fixed-master"
         )
-    told = json.loads(ask(master, "GET").body)
-    assert told["number"] is None
-    assert [one["vote"] for one in told["nodes"]] == [True, False, False]
+    view = json.loads(call_members(master, "GET").body)
+    assert view["number"] is None
+    assert [item["vote"] for item in view["nodes"]] == [True, False, False]

@@ -24,8 +24,8 @@ from tests.http import provoke
 from tests.http.each import each
 from tests.http.fake_node import URLS, FakeNode
 from tests.http.raw import request_bytes
-from tests.http.schema_check import faults
-from tests.http.served import Served
+from tests.http.schema_check import schema_violations
+from tests.http.server_pool import PooledServer
 
 UNLISTED = {"/console", "/", "/docs", "/openapi.json", "/replication"}
 """The routes left out of the document: HTML pages, the document itself, and replication."""
@@ -80,27 +80,29 @@ class Observed:
 
     @property
     def parameters(self):
-        return [one["name"] for one in self.operation.get("parameters", []) if one["in"] == "query"]
+        return [
+            item["name"] for item in self.operation.get("parameters", []) if item["in"] == "query"
+        ]
 
-    def ask(self, served, query="", *, body=None, headers=provoke.JSON):
+    def request(self, server, query="", *, body=None, headers=provoke.JSON):
         body = self.good_body if body is None else body
-        self.send(served, request_bytes(self.method, self.target + query, body, headers))
+        self.send(server, request_bytes(self.method, self.target + query, body, headers))
 
-    def send(self, served, data):
+    def send(self, server, data):
         is_head, is_endless = self.method == "HEAD", self.path == "/logs/stream"
-        with served.connect() as connection:
+        with server.connect() as connection:
             connection.send(data)
-            self.note(connection.answer(is_head=is_head, is_endless=is_endless), data[:200])
+            self.check(connection.read_response(is_head=is_head, is_endless=is_endless), data[:200])
 
-    def note(self, answer, why):
+    def check(self, answer, context):
         response = self.operation["responses"].get(str(answer.status))
-        assert response is not None, f"{why}: {answer}"
+        assert response is not None, f"{context}: {answer}"
         self.statuses.add(str(answer.status))
-        assert_headers(answer, response, why)
+        assert_headers(answer, response, context)
         if self.method == "HEAD" or answer.status in (204, 304):
             assert "content" not in response
             return
-        assert_described(answer, response, why)
+        assert_described(answer, response, context)
         if answer.headers["content-type"] == PROBLEM_TYPE:
             self.types.add(answer.problem()["type"])
 
@@ -113,59 +115,64 @@ class Observed:
         return types
 
 
-def assert_described(answer, response, why):
+def assert_described(answer, response, context):
     """Check the content type and body of `answer` against a documented response."""
     media_type = answer.headers["content-type"].partition(";")[0]
-    assert media_type in response["content"], (why, answer)
-    is_packed = answer.headers.get("content-encoding") == "gzip"
-    body = gzip.decompress(answer.body) if is_packed else answer.body
+    assert media_type in response["content"], (context, answer)
+    is_compressed = answer.headers.get("content-encoding") == "gzip"
+    body = gzip.decompress(answer.body) if is_compressed else answer.body
     value = body.decode() if media_type in TEXTS else json.loads(body)
-    assert faults(value, response["content"][media_type]["schema"], SCHEMAS) == [], (why, answer)
+    assert schema_violations(value, response["content"][media_type]["schema"], SCHEMAS) == [], (
+        context,
+        answer,
+    )
 
 
-def assert_headers(answer, response, why):
+def assert_headers(answer, response, context):
     of_http = {"content-type", "content-length", "transfer-encoding", "connection", "date"}
     of_pages = {"cache-control", "content-security-policy"}
     names = {name.lower() for name in response.get("headers", {})}
-    assert answer.headers.keys() - of_http - of_pages - names == set(), (why, answer)
+    assert answer.headers.keys() - of_http - of_pages - names == set(), (context, answer)
 
 
 @pytest.mark.parametrize(("method", "path"), OPERATIONS)
 def test_documented_and_actual_responses_are_the_same(method, path):
-    seen = Observed(method, path)
+    observed = Observed(method, path)
     settings = {
         "limits": Limits(message_bytes_max=1000),
         "timeouts": ClientTimeouts(headers_s=0.2),
         "sweep_interval_s": 0.05,
     }
     for role in Role:
-        takes_it = role is (Role.SECONDARY if path == "/delay" else Role.MASTER)
-        for ask in provoke.OF_EITHER_ROLE + (provoke.OF_ONE_ROLE if takes_it else []):
-            with Served(role, **settings) as served:
-                ask(served, seen)
+        serves_path = role is (Role.SECONDARY if path == "/delay" else Role.MASTER)
+        for provoke_responses in provoke.FOR_BOTH_ROLES + (
+            provoke.FOR_SERVING_ROLE if serves_path else []
+        ):
+            with PooledServer(role, **settings) as server:
+                provoke_responses(server, observed)
     if path == "/problems/{name}":
-        with Served() as served, served.connect() as connection:
-            seen.note(connection.request(method, "/problems/nothing"), "no such problem")
-    assert seen.statuses == seen.operation["responses"].keys()
-    assert seen.types == seen.described_types()
+        with PooledServer() as server, server.connect() as connection:
+            observed.check(connection.request(method, "/problems/nothing"), "no such problem")
+    assert observed.statuses == observed.operation["responses"].keys()
+    assert observed.types == observed.described_types()
 
 
 @each("role", list(Role))
 def test_paths_accept_exactly_the_documented_methods(role):
-    with Served(role) as served, served.connect() as connection:
+    with PooledServer(role) as server, server.connect() as connection:
         for path, item in PATHS.items():
-            taken = {*map(str.upper, item), *(["HEAD"] if "get" in item else [])}
+            allowed = {*map(str.upper, item), *(["HEAD"] if "get" in item else [])}
             for method in METHODS:
                 is_for_master = "/consumers/" in path or (method, path) == ("POST", "/logs")
                 if is_for_master and role is Role.SECONDARY:
                     continue  # This is also 405, but with another problem type.
-                if path == "/logs/stream" and method in taken:
+                if path == "/logs/stream" and method in allowed:
                     continue  # The stream is endless; test_stream.py covers it.
-                answer = connection.request(method, target_of(path), b"{}")
-                assert (answer.status != 405) is (method in taken), (method, path)
-                if answer.status == 405 and method != "HEAD":
-                    assert_described(answer, RESPONSES["MethodNotAllowed"], (method, path))
-                    assert_headers(answer, RESPONSES["MethodNotAllowed"], (method, path))
+                response = connection.request(method, target_of(path), b"{}")
+                assert (response.status != 405) is (method in allowed), (method, path)
+                if response.status == 405 and method != "HEAD":
+                    assert_described(response, RESPONSES["MethodNotAllowed"], (method, path))
+                    assert_headers(response, RESPONSES["MethodNotAllowed"], (method, path))
         for path, name in (("/nothing", "NotFound"), ("/replication", "UpgradeRequired")):
             assert_described(connection.request("GET", path), RESPONSES[name], path)
 
@@ -176,9 +183,9 @@ def test_paths_accept_exactly_the_documented_methods(role):
 def test_every_route_is_in_the_document_and_the_reverse(master):
     routes = {route.path for route in master.app.routes} - UNLISTED
     assert set(PATHS) == routes | set(LOG_PATHS)
-    answer = master.request("GET", "/openapi.json")
-    assert answer.headers["content-type"] == "application/json"
-    assert json.loads(answer.body) == DOCUMENT
+    response = master.request("GET", "/openapi.json")
+    assert response.headers["content-type"] == "application/json"
+    assert json.loads(response.body) == DOCUMENT
 
 
 def test_every_problem_status_is_documented_on_its_routes():
@@ -204,8 +211,8 @@ def test_every_example_matches_its_schema():
     found = list(_examples(SCHEMAS))
     for path, item in PATHS.items():
         for method, operation in item.items():
-            answers = operation["responses"]
-            for with_content in (operation.get("requestBody", {}), *answers.values()):
+            responses = operation["responses"]
+            for with_content in (operation.get("requestBody", {}), *responses.values()):
                 for media_type, described in with_content.get("content", {}).items():
                     where = f"{method} {path} {media_type}"
                     found += _examples({where: described["schema"], f"{where} beside": described})
@@ -213,7 +220,7 @@ def test_every_example_matches_its_schema():
                         found.append((f"{where} {name}", example["value"], described["schema"]))
     assert len(found) > 10
     for where, example, schema in found:
-        assert faults(example, schema, SCHEMAS) == [], where
+        assert schema_violations(example, schema, SCHEMAS) == [], where
 
 
 def _examples(schemas):
@@ -258,54 +265,54 @@ def _references(value):
 # --- health --------------------------------------------------------------------------------
 
 
-def _healths():
+def _health_variants():
     master = FakeNode().health()
-    one = master.secondaries[0]
+    item = master.secondaries[0]
     for status in STATUSES_BY_ROLE[Role.MASTER]:
         yield Role.MASTER, replace(master, status=status, log_id=None)
     for state in LinkState:
-        yield Role.MASTER, replace(master, secondaries=(replace(one, link=state.value),))
+        yield Role.MASTER, replace(master, secondaries=(replace(item, link=state.value),))
     secondary = FakeNode(Role.SECONDARY).health()
     assert secondary.master is not None
     for status in STATUSES_BY_ROLE[Role.SECONDARY]:
         yield Role.SECONDARY, replace(secondary, status=status)
     for phase in LinkPhase:
-        told = replace(secondary.master, link=phase.value, url=None, last_contact_s=None)
-        yield Role.SECONDARY, replace(secondary, master=told)
+        master_view = replace(secondary.master, link=phase.value, url=None, last_contact_s=None)
+        yield Role.SECONDARY, replace(secondary, master=master_view)
     for health in PeerHealth:
         word = health.value.upper()
-        yield Role.MASTER, replace(master, secondaries=(replace(one, health=word),))
+        yield Role.MASTER, replace(master, secondaries=(replace(item, health=word),))
         yield Role.SECONDARY, replace(secondary, master=replace(secondary.master, health=word))
 
 
-def _health_faults(served, health):
-    served.node.health = lambda: health
-    value = json.loads(served.request("GET", "/health").body)
+def _health_faults(server, health):
+    server.node.health = lambda: health
+    value = json.loads(server.request("GET", "/health").body)
     response = PATHS["/health"]["get"]["responses"]["200"]
-    return faults(value, response["content"]["application/json"]["schema"], SCHEMAS)
+    return schema_violations(value, response["content"]["application/json"]["schema"], SCHEMAS)
 
 
 def test_health_of_each_role_matches_its_schema_for_every_status(master, secondary):
     nodes = {Role.MASTER: master, Role.SECONDARY: secondary}
-    for role, health in _healths():
+    for role, health in _health_variants():
         assert _health_faults(nodes[role], health) == [], health
 
 
 def test_schema_check_detects_undocumented_values(master):
     health = FakeNode().health()
-    one = health.secondaries[0]
+    item = health.secondaries[0]
     for wrong in (
         replace(health, status="fine"),
         replace(health, head="short"),
-        replace(health, secondaries=(replace(one, link="up"),)),
-        replace(health, secondaries=(replace(one, health="healthy"),)),
+        replace(health, secondaries=(replace(item, link="up"),)),
+        replace(health, secondaries=(replace(item, health="healthy"),)),
     ):
         assert _health_faults(master, wrong) != []
     problem = {"type": "/problems/bad-field", "title": "", "status": 400, "detail": ""}
     schema = SCHEMAS["Problem"]
-    assert faults({**problem, "retryable": False}, schema, SCHEMAS) == []
-    assert faults(problem, schema, SCHEMAS) == ["$.retryable is missing"]
-    assert faults({**problem, "retryable": False, "hint": 1}, schema, SCHEMAS) == [
+    assert schema_violations({**problem, "retryable": False}, schema, SCHEMAS) == []
+    assert schema_violations(problem, schema, SCHEMAS) == ["$.retryable is missing"]
+    assert schema_violations({**problem, "retryable": False, "hint": 1}, schema, SCHEMAS) == [
         "$.hint is not described"
     ]
 
@@ -317,7 +324,7 @@ def test_curl_default_content_type_is_documented_and_accepted(master):
         assert master.request("POST", "/logs", b'{"message":"x"}', headers).status == 200
     with master.connect() as connection:
         connection.send(request_bytes("POST", "/logs", b'{"message":"x"}'))
-        assert connection.answer().status == 200
+        assert connection.read_response().status == 200
 
 
 def test_docs_page_starts_with_the_routes_and_has_working_curl_examples(master):

@@ -7,26 +7,26 @@ import pytest
 from replog.core.types import EntryId
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
-from tests.http.served import Served
+from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
 
 
-def _fill(served, count, *, text="entry {} \n ,[]\u2028"):
+def _fill(server, count, *, text="entry {} \n ,[]\u2028"):
     entries = []
-    for place in range(1, count + 1):
-        message = text.format(place)
-        served.node.lines.append(entry_line(EntryId(place), encode_message(message)))
-        entries.append({"id": place, "message": message})
+    for entry_id in range(1, count + 1):
+        message = text.format(entry_id)
+        server.node.lines.append(entry_line(EntryId(entry_id), encode_message(message)))
+        entries.append({"id": entry_id, "message": message})
     return entries
 
 
 def test_an_empty_log_is_an_empty_array(secondary):
-    answer = secondary.request("GET", "/logs")
-    assert (answer.status, answer.body) == (200, b"[]")
-    assert answer.headers["content-type"] == "application/json"
-    assert answer.headers["cache-control"] == "no-store"
-    assert answer.headers["log-committed"] == "0"
-    assert "log-master" not in answer.headers
+    response = secondary.request("GET", "/logs")
+    assert (response.status, response.body) == (200, b"[]")
+    assert response.headers["content-type"] == "application/json"
+    assert response.headers["cache-control"] == "no-store"
+    assert response.headers["log-committed"] == "0"
+    assert "log-master" not in response.headers
 
 
 @each("count", [1, 2, 3, 4, 5, 101])
@@ -35,33 +35,33 @@ def test_the_array_holds_every_entry_however_it_is_chunked(master, count, chunk_
     entries = _fill(master, count)
     master.node.chunk_entries = chunk_entries
     with master.connect() as connection:
-        answer = connection.request("GET", "/logs")
-        assert json.loads(answer.body) == entries
-        assert answer.body == b"[" + b",".join(line[:-1] for line in master.node.lines) + b"]"
-        assert ("content-length" in answer.headers) is (chunk_entries >= count)
-        assert connection.request("GET", "/logs").body == answer.body
+        response = connection.request("GET", "/logs")
+        assert json.loads(response.body) == entries
+        assert response.body == b"[" + b",".join(line[:-1] for line in master.node.lines) + b"]"
+        assert ("content-length" in response.headers) is (chunk_entries >= count)
+        assert connection.request("GET", "/logs").body == response.body
 
 
 @each("first", [None, 1, 2, 5, 9, 10, 11, 500])
 @each("limit", [None, 0, 1, 2, 3, 9, 10, 11, 10**15 - 1])
-def test_from_and_limit_give_a_part_of_the_array(tenfold, first, limit):
-    served, entries = tenfold
-    given = {"from": first, "limit": limit}
-    query = "&".join(f"{name}={value}" for name, value in given.items() if value is not None)
+def test_from_and_limit_give_a_part_of_the_array(ten_entries, first, limit):
+    server, entries = ten_entries
+    params = {"from": first, "limit": limit}
+    query = "&".join(f"{name}={value}" for name, value in params.items() if value is not None)
     expected = entries[(first or 1) - 1 :]
     expected = expected if limit is None else expected[:limit]
-    answer = served.request("GET", f"/logs?{query}")
-    assert json.loads(answer.body) == expected
+    response = server.request("GET", f"/logs?{query}")
+    assert json.loads(response.body) == expected
     stop = (first or 1) + (limit or 0)
     has_more = bool(limit) and stop <= 10
     link = f'<logs?from={stop}&limit={limit}>; rel="next"'
-    assert answer.headers.get("link") == (link if has_more else None)
+    assert response.headers.get("link") == (link if has_more else None)
 
 
 @pytest.fixture(scope="module")
-def tenfold():
-    with Served() as served:
-        yield served, _fill(served, 10)
+def ten_entries():
+    with PooledServer() as server:
+        yield server, _fill(server, 10)
 
 
 def test_secondary_without_a_master_reports_it_in_a_header(secondary):
@@ -75,9 +75,9 @@ def test_corruption_before_the_first_byte_returns_an_error(master):
     _fill(master, 5)
     master.node.damaged_id = 1
     with master.connect() as connection:
-        answer = connection.request("GET", "/logs")
-        assert answer.status == 503
-        problem = answer.problem()
+        response = connection.request("GET", "/logs")
+        assert response.status == 503
+        problem = response.problem()
         assert problem["type"] == "/problems/damaged"
         assert "byte offset 4711" in str(problem["detail"])
         assert json.loads(connection.request("GET", "/logs?from=3").body)[0]["id"] == 3
@@ -87,9 +87,9 @@ def test_corruption_before_the_first_byte_returns_an_error(master):
 def test_temporarily_unreadable_log_is_not_an_internal_error(master, path):
     _fill(master, 5)
     master.node.unreadable = "cannot open 00000000000000000001.ndjson: Too many open files"
-    answer = master.request("GET", path)
-    assert (answer.status, answer.problem()["type"]) == (503, "/problems/not-ready")
-    assert "Too many open files" in str(answer.problem()["detail"])
+    response = master.request("GET", path)
+    assert (response.status, response.problem()["type"]) == (503, "/problems/not-ready")
+    assert "Too many open files" in str(response.problem()["detail"])
 
 
 @pytest.mark.parametrize("what", ["damage", "early end"])
@@ -108,7 +108,7 @@ def test_failed_read_is_aborted_instead_of_returning_a_shorter_array(master, wha
     assert b"]\r\n" not in received
     wait_until(
         lambda: any("aborted partway" in r.getMessage() for r in caplog.records),
-        "the break is logged",
+        "the aborted read is logged",
     )
     assert not any(r.exc_info for r in caplog.records)
     assert master.request("GET", "/logs?limit=2").status == 200
@@ -117,9 +117,9 @@ def test_failed_read_is_aborted_instead_of_returning_a_shorter_array(master, wha
 def test_read_interrupted_by_shutdown_returns_a_retryable_error(master):
     _fill(master, 3)
     master.on_loop(master.node.stopping.set)
-    answer = master.request("GET", "/logs")
-    assert (answer.status, answer.headers["retry-after"]) == (503, "2")
-    assert answer.problem()["type"] == "/problems/stopping"
+    response = master.request("GET", "/logs")
+    assert (response.status, response.headers["retry-after"]) == (503, "2")
+    assert response.problem()["type"] == "/problems/stopping"
 
 
 def test_stalled_reader_applies_backpressure_until_it_disconnects(master):
@@ -135,7 +135,7 @@ def test_stalled_reader_applies_backpressure_until_it_disconnects(master):
             read = master.node.chunks_read - before - 20
             assert read < 70, "the node read the log ahead of its reader"
             if before < 80:
-                assert len(json.loads(connection.answer().body)) == 160
+                assert len(json.loads(connection.read_response().body)) == 160
     wait_until(lambda: master.node.open_reads == 0, "the read ends")
     assert master.node.chunks_read < 80 + 40 + 70
 

@@ -36,7 +36,7 @@ def test_empty_query_selects_the_whole_log():
     assert parse_consistency(b"") is DEFAULT_CONSISTENCY
 
 
-def _moment(text):
+def _parse_since(text):
     return parse_read(f"since={text}".encode()).since_ms
 
 
@@ -60,8 +60,8 @@ def test_time_is_accepted_in_every_rfc_3339_form():
         "2026-11-22T14:00:00+0200",
         "2026-11-22T12:00Z",
     ):
-        assert _moment(text) == noon, text
-    assert _moment("2026-11-22") == noon - 12 * 3600 * 1000
+        assert _parse_since(text) == noon, text
+    assert _parse_since("2026-11-22") == noon - 12 * 3600 * 1000
 
 
 def test_fraction_of_a_millisecond_is_rounded_up():
@@ -70,11 +70,11 @@ def test_fraction_of_a_millisecond_is_rounded_up():
         ("1", 100), ("12", 120), ("123", 123), ("1230", 123), ("1231", 124),
         ("123000000000000001", 124), ("999", 999), ("9999", 1000), ("0000001", 1),
     ]:  # fmt: skip
-        assert _moment(f"2026-11-22T00:00:00.{fraction}Z") == second + expected, fraction
-    assert _moment("1969-12-31T23:59:59.9995Z") == 0
-    assert _moment("1969-12-31T23:59:59.999Z") == -1
-    assert _moment("0001-01-01T00:00:00%2B23:59") is not None
-    assert _moment("9999-12-31T23:59:59-23:59") is not None
+        assert _parse_since(f"2026-11-22T00:00:00.{fraction}Z") == second + expected, fraction
+    assert _parse_since("1969-12-31T23:59:59.9995Z") == 0
+    assert _parse_since("1969-12-31T23:59:59.999Z") == -1
+    assert _parse_since("0001-01-01T00:00:00%2B23:59") is not None
+    assert _parse_since("9999-12-31T23:59:59-23:59") is not None
 
 
 @each(
@@ -184,7 +184,7 @@ def test_next_page_link_keeps_the_parameters_that_still_apply():
         ("last=5", False), ("last=5&limit=5", False), ("limit=5&wait=1", False),
     ],
 )  # fmt: skip
-def test_a_page_with_a_limit_is_repeatable_unless_it_counts_from_the_end(query, is_repeatable):
+def test_a_page_with_a_limit_is_cacheable_unless_it_counts_from_the_end(query, is_repeatable):
     assert parse_read(query.encode()).is_cacheable is is_repeatable
 
 
@@ -193,7 +193,7 @@ REFUSED = "not-acceptable"
 # --- headers -------------------------------------------------------------------------------
 
 
-def _form(accept):
+def _negotiated_format(accept):
     try:
         return parse_read_headers([(b"accept", accept.encode())]).format
     except HttpError as error:
@@ -218,7 +218,7 @@ def _form(accept):
     ],
 )  # fmt: skip
 def test_accept_selects_the_response_format(accept, form):
-    assert _form(accept) == form
+    assert _negotiated_format(accept) == form
 
 
 @each(
@@ -237,8 +237,8 @@ def test_accept_encoding_decides_about_gzip(encoding, may_gzip):
     assert parse_read_headers([(b"accept-encoding", encoding.encode())]).may_gzip is may_gzip
 
 
-def test_headers_may_come_in_several_lines():
-    wish = parse_read_headers(
+def test_repeated_read_headers_are_combined():
+    read_headers = parse_read_headers(
         [
             (b"accept", b"text/html"),
             (b"accept", b"application/x-ndjson"),
@@ -248,9 +248,9 @@ def test_headers_may_come_in_several_lines():
             (b"if-none-match", b'"c"'),
         ]
     )
-    assert wish.format is ResponseFormat.LINES
-    assert wish.may_gzip
-    assert wish.if_none_match == (b'"a"', b'"b"', b'"c"')
+    assert read_headers.format is ResponseFormat.LINES
+    assert read_headers.may_gzip
+    assert read_headers.if_none_match == (b'"a"', b'"b"', b'"c"')
     assert parse_read_headers([(b"if-none-match", b" * ")]).if_none_match == (b"*",)
     assert parse_read_headers([(b"host", b"x"), (b"accept", b"*/*")]) is DEFAULT_READ_HEADERS
 
@@ -287,5 +287,5 @@ JSON, LINES, EVENTS = OFFERED
         (b"\xff\xfe", None),
     ],
 )
-def test_preferred_returns_the_offered_type_with_the_highest_weight(accept, chosen):
+def test_negotiation_returns_the_offered_type_with_the_highest_weight(accept, chosen):
     assert negotiate_media_type(accept, OFFERED) == chosen

@@ -13,51 +13,51 @@ from replog.node.status import Role
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.raw import request_bytes
-from tests.http.served import Served
+from tests.http.server_pool import PooledServer
 from tests.support.subscribers import Stream, open_stream
 from tests.support.waiting import wait_until
 
 LINES = {"Accept": "application/x-ndjson"}
 
 
-def followers(served):
-    return served.app.log_routes.streams.subscribers
+def subscribers_of(server):
+    return server.app.log_routes.streams.subscribers
 
 
-def store(served, *messages):
+def store(server, *messages):
     """Store entries without making them visible."""
 
     def on_loop():
         for message in messages:
-            entry_id = EntryId(len(served.node.lines) + 1)
-            served.node.lines.append(entry_line(entry_id, encode_message(message)))
+            entry_id = EntryId(len(server.node.lines) + 1)
+            server.node.lines.append(entry_line(entry_id, encode_message(message)))
 
-    served.on_loop(on_loop)
+    server.on_loop(on_loop)
 
 
-def show(served, last=None):
+def make_visible(server, last=None):
     """Make all entries visible, or those up to `last`."""
-    node = served.node
-    served.on_loop(
+    node = server.node
+    server.on_loop(
         lambda: node.commit_watcher.make_visible(EntryId(len(node.lines) if last is None else last))
     )
 
 
-def append(served, *messages):
-    store(served, *messages)
-    show(served)
+def append(server, *messages):
+    store(server, *messages)
+    make_visible(server)
 
 
 @pytest.fixture
-def often(monkeypatch):
+def frequent_heartbeats(monkeypatch):
     """Shorten the heartbeat interval."""
     monkeypatch.setattr(follow, "HEARTBEAT_INTERVAL_S", 0.02)
 
 
 @pytest.fixture(params=list(Role))
 def node(request):
-    with Served(request.param) as served:
-        yield served
+    with PooledServer(request.param) as server:
+        yield server
 
 
 # --- stream content -------------------------------------------------------------------------
@@ -100,10 +100,10 @@ def test_browser_disconnected_before_its_first_entry_misses_none(node, before):
     """A browser resumes from the last id it received, even if that came without data."""
     append(node, *"ab"[:before])
     with Stream(node.port) as stream:
-        beginning = stream.event()
-    assert (beginning.kind, beginning.id, beginning.data) == ("retry", before, "")
+        preamble = stream.event()
+    assert (preamble.kind, preamble.id, preamble.data) == ("retry", before, "")
     append(node, "x")
-    with Stream(node.port, headers={"Last-Event-ID": str(beginning.id)}) as stream:
+    with Stream(node.port, headers={"Last-Event-ID": str(preamble.id)}) as stream:
         assert stream.event().id == before
         assert stream.message() == (before + 1, "x")
 
@@ -117,15 +117,15 @@ def test_ndjson_stream_sends_entries_unchanged(node):
             assert stream.line() == b'{"id":2,"message":"b"}'
 
 
-@pytest.mark.usefixtures("often")
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_stream_does_not_send_uncommitted_entries(node):
     store(node, "a", "b", "c")
-    show(node, 2)
+    make_visible(node, 2)
     with Stream(node.port, "?from=1", LINES) as stream:
         assert json.loads(stream.line())["id"] == 1
         assert json.loads(stream.line())["id"] == 2
-        assert [stream.line(), stream.line()] == [b"", b""], "more than heartbeats came"
-        show(node)
+        assert [stream.line(), stream.line()] == [b"", b""], "the stream sent more than heartbeats"
+        make_visible(node)
         while not (line := stream.line()):
             pass
         assert json.loads(line)["id"] == 3
@@ -135,7 +135,7 @@ def test_stream_skips_old_entries_that_become_visible_late(master):
     """A node that has just started learns the commit index a moment later."""
     store(master, "a", "b", "c")
     with open_stream(lambda: Stream(master.port)) as stream:
-        show(master)
+        make_visible(master)
         append(master, "d")
         assert stream.message() == (4, "d")
 
@@ -152,19 +152,19 @@ def test_subscribers_wait_while_a_corrupt_tail_is_hidden(master):
     with Stream(master.port, "?from=1") as stream:
         assert stream.ids(2) == [1, 2]
         store(master, "c", "d")
-        show(master, 1)
-        show(master, 4)
+        make_visible(master, 1)
+        make_visible(master, 4)
         assert stream.ids(2) == [3, 4]
 
 
-@pytest.mark.usefixtures("often")
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_idle_stream_sends_heartbeats(node):
     with open_stream(lambda: Stream(node.port)) as events, Stream(node.port, "", LINES) as lines:
         assert [events.event().kind for _ in range(3)] == [":", ":", ":"]
         assert [lines.line() for _ in range(3)] == [b"", b"", b""]
 
 
-@pytest.mark.usefixtures("often")
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_caught_up_subscriber_is_not_treated_as_slow(master, monkeypatch):
     monkeypatch.setattr(follow, "SEND_TIMEOUT_S", 0.01)
     with open_stream(lambda: Stream(master.port)) as stream:
@@ -184,14 +184,14 @@ def test_entry_is_read_once_for_all_subscribers(master):
 
 
 def test_http_1_0_stream_is_unchunked_and_ends_with_the_connection():
-    with Served() as served:
-        append(served, "a")
-        with Stream(served.port, "?from=1", version="1.0") as stream:
+    with PooledServer() as server:
+        append(server, "a")
+        with Stream(server.port, "?from=1", version="1.0") as stream:
             assert "transfer-encoding" not in stream.headers
             assert stream.ids(1) == [1]
-            append(served, "b")
+            append(server, "b")
             assert stream.ids(1) == [2]
-            served.stop()
+            server.stop()
             assert stream.bye() == {"reason": "stopping", "next": 3}
 
 
@@ -199,16 +199,16 @@ def test_http_1_0_stream_is_unchunked_and_ends_with_the_connection():
 
 
 def test_shutdown_sends_bye_with_the_next_id():
-    with Served() as served:
-        append(served, "a", "b")
+    with PooledServer() as server:
+        append(server, "a", "b")
         with (
-            Stream(served.port, "?from=1") as behind,
-            open_stream(lambda: Stream(served.port, "?from=9")) as ahead,
-            Stream(served.port, "?from=1", LINES) as lines,
+            Stream(server.port, "?from=1") as behind,
+            open_stream(lambda: Stream(server.port, "?from=9")) as ahead,
+            Stream(server.port, "?from=1", LINES) as lines,
         ):
             assert behind.ids(2) == [1, 2]
             assert [lines.line()[:7], lines.line()[:7]] == [b'{"id":1', b'{"id":2']
-            served.request_stop()
+            server.request_stop()
             assert behind.bye() == {"reason": "stopping", "next": 3}
             assert ahead.bye() == {"reason": "stopping", "next": 9}
             assert lines.rest() == b""
@@ -222,7 +222,9 @@ def test_stream_ends_before_a_corrupt_entry_with_the_reason(node):
     with Stream(node.port, "?from=1") as stream:
         assert stream.ids(2) == [1, 2]
         assert stream.bye() == {"reason": "damaged", "next": 3}
-    wait_until(lambda: node.on_loop(lambda: followers(node).count) == 0, "it left")
+    wait_until(
+        lambda: node.on_loop(lambda: subscribers_of(node).count) == 0, "the subscriber is released"
+    )
 
 
 def test_corruption_aborts_an_ndjson_stream(node):
@@ -240,8 +242,11 @@ def test_disconnected_subscriber_is_released(node):
         closing(open_stream(lambda: Stream(node.port)).socket),
         open_stream(lambda: Stream(node.port)),
     ):
-        assert node.on_loop(lambda: followers(node).count) == 2
-    wait_until(lambda: node.on_loop(lambda: followers(node).count) == 0, "both left")
+        assert node.on_loop(lambda: subscribers_of(node).count) == 2
+    wait_until(
+        lambda: node.on_loop(lambda: subscribers_of(node).count) == 0,
+        "both subscribers are released",
+    )
 
 
 BIG = 64 * 1024 * "x"
@@ -258,8 +263,8 @@ def stalled(master, monkeypatch):
 
 def test_stalled_subscriber_uses_little_memory_and_is_disconnected(master, stalled, monkeypatch):
     monkeypatch.setattr(follow, "FINAL_EVENT_TIMEOUT_S", 0.1)
-    wait_until(lambda: followers(master).count == 0, "it was ended")
-    assert master.node.chunks_read < 60, "the node read all of it for one who takes nothing"
+    wait_until(lambda: subscribers_of(master).count == 0, "the subscriber is disconnected")
+    assert master.node.chunks_read < 60, "the node read ahead for a stalled subscriber"
     ids = stalled.ids_to_the_end()
     assert ids == list(range(1, len(ids) + 1))
     assert len(ids) < 120
@@ -271,48 +276,56 @@ def test_stalled_subscriber_uses_little_memory_and_is_disconnected(master, stall
 def test_slow_subscriber_gets_bye_with_the_reason_slow(stalled, monkeypatch, caplog):
     caplog.set_level(logging.INFO, "replog.http")
     monkeypatch.setattr(follow, "FINAL_EVENT_TIMEOUT_S", 30.0)
-    wait_until(lambda: "the client reads too slowly" in caplog.text, "it is to be ended")
-    ids, said = stalled.ids_to_the_bye()
+    wait_until(
+        lambda: "the client reads too slowly" in caplog.text, "the node starts to close the stream"
+    )
+    ids, bye = stalled.ids_to_the_bye()
     assert ids == list(range(1, len(ids) + 1))
-    assert said == {"reason": "slow", "next": len(ids) + 1}
+    assert bye == {"reason": "slow", "next": len(ids) + 1}
 
 
 # --- rejected requests ----------------------------------------------------------------------
 
 
 def test_subscribers_over_the_limit_are_refused_until_one_leaves():
-    with Served(limits=Limits(followers_max=2)) as served, served.connect() as connection:
-        with open_stream(lambda: Stream(served.port)), open_stream(lambda: Stream(served.port)):
+    with PooledServer(limits=Limits(followers_max=2)) as server, server.connect() as connection:
+        with open_stream(lambda: Stream(server.port)), open_stream(lambda: Stream(server.port)):
             for target in ("/logs/stream", "/logs?from=1&wait=10"):
-                answer = connection.request("GET", target)
-                assert (answer.status, answer.headers["retry-after"]) == (503, "1")
-                assert answer.problem()["type"] == "/problems/overloaded"
-        wait_until(lambda: served.on_loop(lambda: followers(served).count) == 0, "both left")
-        with open_stream(lambda: Stream(served.port)):
+                response = connection.request("GET", target)
+                assert (response.status, response.headers["retry-after"]) == (503, "1")
+                assert response.problem()["type"] == "/problems/overloaded"
+        wait_until(
+            lambda: server.on_loop(lambda: subscribers_of(server).count) == 0,
+            "both subscribers are released",
+        )
+        with open_stream(lambda: Stream(server.port)):
             pass
 
 
 def test_refused_browser_gets_a_retry_delay_and_the_next_id():
     """An `EventSource` does not reconnect after any status other than 200."""
-    with Served(limits=Limits(followers_max=1)) as served:
-        append(served, *"abc")
-        with open_stream(lambda: Stream(served.port)):
+    with PooledServer(limits=Limits(followers_max=1)) as server:
+        append(server, *"abc")
+        with open_stream(lambda: Stream(server.port)):
             browser = {"Accept": "text/event-stream", "Last-Event-ID": "2"}
-            with Stream(served.port, headers=browser) as refused:
+            with Stream(server.port, headers=browser) as refused:
                 assert refused.status == 200
-                beginning = refused.event()
-                assert (beginning.kind, beginning.id) == ("retry", 2)
+                preamble = refused.event()
+                assert (preamble.kind, preamble.id) == ("retry", 2)
                 assert refused.bye() == {"reason": "overloaded", "next": 3}
-        wait_until(lambda: served.on_loop(lambda: followers(served).count) == 0, "it left")
-        with Stream(served.port, headers={**browser, "Last-Event-ID": str(beginning.id)}) as again:
+        wait_until(
+            lambda: server.on_loop(lambda: subscribers_of(server).count) == 0,
+            "the subscriber is released",
+        )
+        with Stream(server.port, headers={**browser, "Last-Event-ID": str(preamble.id)}) as again:
             assert again.ids(1) == [3]
 
 
-@each("given", ["", "x", "-1", "1.5", "01", "1e3", "1000000000000000", "1,2"])
-def test_invalid_last_event_id_is_refused(master, given):
-    answer = master.request("GET", "/logs/stream", headers={"Last-Event-ID": given})
-    assert answer.status == 400
-    problem = answer.problem()
+@each("header_value", ["", "x", "-1", "1.5", "01", "1e3", "1000000000000000", "1,2"])
+def test_invalid_last_event_id_is_refused(master, header_value):
+    response = master.request("GET", "/logs/stream", headers={"Last-Event-ID": header_value})
+    assert response.status == 400
+    problem = response.problem()
     assert (problem["type"], problem["header"]) == ("/problems/bad-header", "Last-Event-ID")
 
 
@@ -328,24 +341,26 @@ def test_invalid_last_event_id_is_refused(master, given):
     ],
 )
 def test_invalid_stream_request_is_refused(master, target, accept, status, name):
-    answer = master.request("GET", f"/logs/stream{target}", headers={"Accept": accept})
-    assert (answer.status, answer.problem()["type"]) == (status, f"/problems/{name}")
+    response = master.request("GET", f"/logs/stream{target}", headers={"Accept": accept})
+    assert (response.status, response.problem()["type"]) == (status, f"/problems/{name}")
 
 
 def test_head_returns_the_headers_without_subscribing(master):
     with master.connect() as connection:
-        answer = connection.request("HEAD", "/logs/stream", headers=LINES)
-        assert answer.status == 200
-        assert answer.headers["content-type"] == "application/x-ndjson"
+        response = connection.request("HEAD", "/logs/stream", headers=LINES)
+        assert response.status == 200
+        assert response.headers["content-type"] == "application/x-ndjson"
         assert connection.request("HEAD", "/logs/stream").status == 200
-    assert master.on_loop(lambda: followers(master).count) == 0
+    assert master.on_loop(lambda: subscribers_of(master).count) == 0
 
 
 # --- long polls ---------------------------------------------------------------------------------
 
 
-def is_waiting(served, count=1):
-    wait_until(lambda: served.on_loop(lambda: followers(served).count) == count, f"{count} wait")
+def wait_for_subscribers(server, count=1):
+    wait_until(
+        lambda: server.on_loop(lambda: subscribers_of(server).count) == count, f"{count} wait"
+    )
 
 
 @pytest.fixture
@@ -357,38 +372,40 @@ def test_long_poll_returns_the_first_entry_that_becomes_visible(node, poll):
     append(node, "a")
     with node.connect() as connection:
         connection.send(poll)
-        is_waiting(node)
+        wait_for_subscribers(node)
         append(node, "b")
-        answer = connection.answer()
-        assert answer.body == b'[{"id":2,"message":"b"}]'
-        assert "etag" not in answer.headers
-        assert answer.headers["cache-control"] == "no-store"
-        assert connection.request("GET", "/logs?from=9&wait=0").body == b"[]", "it is not usable"
-    is_waiting(node, 0)
+        response = connection.read_response()
+        assert response.body == b'[{"id":2,"message":"b"}]'
+        assert "etag" not in response.headers
+        assert response.headers["cache-control"] == "no-store"
+        assert connection.request("GET", "/logs?from=9&wait=0").body == b"[]", (
+            "the connection is not usable after a long poll"
+        )
+    wait_for_subscribers(node, 0)
 
 
 def test_long_poll_for_a_later_entry_ignores_earlier_ones(master):
     with master.connect() as late, master.connect() as early:
         late.send(request_bytes("GET", "/logs?from=3&wait=300"))
         early.send(request_bytes("GET", "/logs?from=1&wait=300"))
-        is_waiting(master, 2)
+        wait_for_subscribers(master, 2)
         append(master, "a", "b")
-        assert early.answer().body.count(b'"id"') == 2
-        is_waiting(master, 1)
+        assert early.read_response().body.count(b'"id"') == 2
+        wait_for_subscribers(master, 1)
         append(master, "c")
-        assert late.answer().body == b'[{"id":3,"message":"c"}]'
+        assert late.read_response().body == b'[{"id":3,"message":"c"}]'
 
 
 def test_long_poll_ignores_uncommitted_entries(node, poll):
     append(node, "a")
     with node.connect() as connection:
         connection.send(poll)
-        is_waiting(node)
+        wait_for_subscribers(node)
         store(node, "b", "c")
-        show(node, 1)
-        is_waiting(node)
-        show(node)
-        assert b'"id":2' in connection.answer().body
+        make_visible(node, 1)
+        wait_for_subscribers(node)
+        make_visible(node)
+        assert b'"id":2' in connection.read_response().body
 
 
 def test_long_poll_returns_an_empty_list_on_timeout(node):
@@ -403,56 +420,58 @@ def test_long_poll_returns_an_empty_list_on_timeout(node):
 def test_long_poll_respects_limit(node, poll):
     with node.connect() as connection:
         connection.send(request_bytes("GET", "/logs?from=1&limit=1&wait=300"))
-        is_waiting(node)
+        wait_for_subscribers(node)
         append(node, "a", "b")
-        answer = connection.answer()
-        assert answer.body == b'[{"id":1,"message":"a"}]'
-        assert "from=2" in answer.headers["link"]
+        response = connection.read_response()
+        assert response.body == b'[{"id":1,"message":"a"}]'
+        assert "from=2" in response.headers["link"]
 
 
 def test_long_polls_get_a_response_on_shutdown(poll):
-    with Served() as served, ExitStack() as stack:
-        connections = [stack.enter_context(served.connect()) for _ in range(20)]
+    with PooledServer() as server, ExitStack() as stack:
+        connections = [stack.enter_context(server.connect()) for _ in range(20)]
         for connection in connections:
             connection.send(poll)
-        is_waiting(served, 20)
-        served.request_stop()
+        wait_for_subscribers(server, 20)
+        server.request_stop()
         for connection in connections:
-            answer = connection.answer()
-            assert (answer.status, answer.body) == (200, b"[]")
+            response = connection.read_response()
+            assert (response.status, response.body) == (200, b"[]")
 
 
 def test_long_poll_is_released_when_the_client_disconnects(node, poll):
     with node.connect() as connection:
         connection.send(poll)
-        is_waiting(node)
-    is_waiting(node, 0)
+        wait_for_subscribers(node)
+    wait_for_subscribers(node, 0)
 
 
 def test_long_poll_with_a_pipelined_request_is_released_on_disconnect(poll):
     """The server pauses reading for the pipelined request, so it does not see the EOF directly."""
-    with Served(sweep_interval_s=0.05) as served:
-        with served.connect() as connection:
+    with PooledServer(sweep_interval_s=0.05) as server:
+        with server.connect() as connection:
             connection.send(poll)
-            is_waiting(served)
+            wait_for_subscribers(server)
             connection.send(poll)
-        is_waiting(served, 0)
+        wait_for_subscribers(server, 0)
 
 
 def test_long_polls_count_against_the_subscriber_limit(poll):
-    with Served(limits=Limits(followers_max=1)) as served, served.connect() as first:
+    with PooledServer(limits=Limits(followers_max=1)) as server, server.connect() as first:
         first.send(poll)
-        is_waiting(served)
-        with served.connect() as second:
-            answer = second.request("GET", "/logs?from=2&wait=300")
-            assert answer.problem()["type"] == "/problems/overloaded"
+        wait_for_subscribers(server)
+        with server.connect() as second:
+            response = second.request("GET", "/logs?from=2&wait=300")
+            assert response.problem()["type"] == "/problems/overloaded"
             for target in ("/logs?from=2", "/logs?from=2&wait=0"):
-                assert second.request("GET", target).body == b"[]", "it does not wait"
-            append(served, "a")
+                assert second.request("GET", target).body == b"[]", (
+                    "a read without `wait` needs no subscriber slot"
+                )
+            append(server, "a")
             assert b'"id":1' in second.request("GET", "/logs?from=1&wait=300").body
 
 
 @each("wait", ["-1", "x", "301", "nan", ""])
 def test_wait_is_limited_to_300_seconds(master, wait):
-    answer = master.request("GET", f"/logs?from=1&wait={wait}")
-    assert (answer.status, answer.problem()["parameter"]) == (400, "wait")
+    response = master.request("GET", f"/logs?from=1&wait={wait}")
+    assert (response.status, response.problem()["parameter"]) == (400, "wait")

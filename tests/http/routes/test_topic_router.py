@@ -1,4 +1,4 @@
-"""Subscribers of topics: the work that an entry causes, and what a failing router means."""
+"""Topic subscribers: the reads that a new entry causes, and the effect of a router failure."""
 
 import json
 from collections import Counter
@@ -15,7 +15,7 @@ from tests.support.waiting import wait_until
 @pytest.fixture
 def calls(master, monkeypatch):
     """Count the calls that subscribers cause in the log and its index."""
-    counts, log = Counter(), master.node.indexed
+    counts, log = Counter(), master.node.topic_index
     for name in ("ids", "lines_for_range", "batch_topics"):
 
         def counting(*args, name=name, original=getattr(log, name), **options):  # noqa: B008
@@ -66,7 +66,7 @@ def test_a_long_poll_does_not_ask_the_index_for_entries_of_other_topics(master, 
         wait_until(lambda: subscribers.router.routed_id == 5, "the entries are routed")
         assert calls["ids"] == 0
         append(master, "mine")
-        assert [entry["id"] for entry in json.loads(waiting.answer().body)] == [6]
+        assert [entry["id"] for entry in json.loads(waiting.read_response().body)] == [6]
 
 
 def test_a_subscriber_gets_the_entries_that_overflow_its_watch(master, monkeypatch):
@@ -81,7 +81,7 @@ def test_subscribers_miss_nothing_when_the_router_raises(master, monkeypatch, ca
     with ExitStack() as stack:
         [stream] = subscribe(stack, master, ["?topic=t"])
         with monkeypatch.context() as patch:
-            patch.setattr(master.node.indexed, "batch_topics", lambda *_: 1 / 0)
+            patch.setattr(master.node.topic_index, "batch_topics", lambda *_: 1 / 0)
             for entry_id in (1, 2):
                 append(master, "t")
                 assert next_entry(stream)["id"] == entry_id

@@ -110,22 +110,22 @@ def test_topics_that_contradict_each_other_are_refused(body, query):
 # --- reads ------------------------------------------------------------------------------------
 
 
-def ask(served, target):
-    return served.request("GET", target)
+def get(server, target):
+    return server.request("GET", target)
 
 
-def told(served, target):
-    answer = ask(served, target)
-    assert answer.status == 200, answer
-    return json.loads(answer.body)
+def get_json(server, target):
+    response = get(server, target)
+    assert response.status == 200, response
+    return json.loads(response.body)
 
 
-def pages(served, target):
+def pages(server, target):
     """Yield the first response, and then the response to each `Link`."""
     while target:
-        answer = ask(served, target)
-        yield json.loads(answer.body)
-        link = answer.headers.get("link", "")
+        response = get(server, target)
+        yield json.loads(response.body)
+        link = response.headers.get("link", "")
         target = "/" + link[1 : link.index(">")] if link else ""
 
 
@@ -135,36 +135,36 @@ def orders(master):
     for number in range(1, 31):
         topic = ("", '"order-ü&1"', '"stock"')[number % 3]
         more = f',"topic":{topic}' if topic else ""
-        answer = master.append(f'{{"message":"{number}"{more}}}'.encode())
-        assert answer.status == 200
-        assert (b'"topic"' in answer.body) == bool(topic)
+        response = master.append(f'{{"message":"{number}"{more}}}'.encode())
+        assert response.status == 200
+        assert (b'"topic"' in response.body) == bool(topic)
     return master
 
 
 def test_reads_of_a_topic_count_its_entries_and_links_keep_it(orders):
     topic = quote("order-ü&1")
-    all_of_it = list(range(1, 31, 3))
+    all_ids = list(range(1, 31, 3))
 
     def ids(query):
-        found = told(orders, f"/logs?topic={topic}{query}")
+        found = get_json(orders, f"/logs?topic={topic}{query}")
         assert isinstance(found, list)
         assert all(list(entry) == ["id", "message", "topic"] for entry in found)
         assert {entry["topic"] for entry in found} <= {"order-ü&1"}
         return [entry["id"] for entry in found]
 
-    assert ids("") == all_of_it
-    assert ids("&from=5") == all_of_it[2:]
-    assert ids("&last=3") == all_of_it[-3:]
-    assert ids("&last=99") == all_of_it
+    assert ids("") == all_ids
+    assert ids("&from=5") == all_ids[2:]
+    assert ids("&last=3") == all_ids[-3:]
+    assert ids("&last=99") == all_ids
     assert ids("&last=0") == ids("&limit=0") == ids("&from=29") == ids("&from=99") == []
-    assert ids("&from=5&limit=2") == all_of_it[2:4]
-    assert ids("&since=2000-01-01") == all_of_it
+    assert ids("&from=5&limit=2") == all_ids[2:4]
+    assert ids("&since=2000-01-01") == all_ids
     assert ids("&since=2100-01-01") == []
     for limit in (1, 3, 10, 11):
         found = list(pages(orders, f"/logs?topic={topic}&limit={limit}"))
-        assert [entry["id"] for page in found for entry in page] == all_of_it
+        assert [entry["id"] for page in found for entry in page] == all_ids
         assert len(found) == -(-10 // limit)
-    assert told(orders, "/logs?topic=nothing") == []
+    assert get_json(orders, "/logs?topic=nothing") == []
 
 
 def test_a_prefix_selects_all_topics_that_start_with_it(orders):
@@ -173,7 +173,7 @@ def test_a_prefix_selects_all_topics_that_start_with_it(orders):
     expected = [*range(1, 31, 3), 31, 33]
 
     def ids(query):
-        return [entry["id"] for entry in told(orders, f"/logs?topic=order-*{query}")]
+        return [entry["id"] for entry in get_json(orders, f"/logs?topic=order-*{query}")]
 
     assert ids("") == expected
     assert ids("&last=3") == expected[-3:]
@@ -181,18 +181,18 @@ def test_a_prefix_selects_all_topics_that_start_with_it(orders):
     found = [entry for page in pages(orders, "/logs?topic=order-*&limit=5") for entry in page]
     assert [entry["id"] for entry in found] == expected
     assert [entry["topic"] for entry in found[-3:]] == ["order-ü&1", "order-2", "order-"]
-    assert told(orders, "/logs?topic=nothing*") == []
+    assert get_json(orders, "/logs?topic=nothing*") == []
 
 
 @pytest.mark.parametrize("path", ["/logs", "/logs/stream"])
 def test_a_star_is_refused_anywhere_but_at_the_end_of_a_filter(master, path):
     for topic in ("*.paid", "order-*.paid", "order-**", "**", "x" * 256 + "*"):
-        answer = ask(master, f"{path}?topic={topic}")
-        assert (answer.status, answer.problem()["parameter"]) == (400, "topic")
+        response = get(master, f"{path}?topic={topic}")
+        assert (response.status, response.problem()["parameter"]) == (400, "topic")
 
 
 def test_wildcard_read_includes_entries_with_and_without_topics(orders):
-    with_topics, without = told(orders, "/logs?topic=*"), told(orders, "/logs")
+    with_topics, without = get_json(orders, "/logs?topic=*"), get_json(orders, "/logs")
     assert isinstance(with_topics, list)
     assert [entry.get("topic") for entry in with_topics] == ["order-ü&1", "stock", None] * 10
     assert [{"id": e["id"], "message": e["message"]} for e in with_topics] == without
@@ -201,11 +201,11 @@ def test_wildcard_read_includes_entries_with_and_without_topics(orders):
 def test_topics_are_listed_by_name_in_pages_or_by_count(orders):
     order = {"topic": "order-ü&1", "count": 10, "last_id": 28}
     stock = {"topic": "stock", "count": 10, "last_id": 29}
-    assert told(orders, "/topics") == [order, stock]
-    assert told(orders, "/topics?prefix=order-") == [order]
-    assert told(orders, "/topics?prefix=x") == []
+    assert get_json(orders, "/topics") == [order, stock]
+    assert get_json(orders, "/topics?prefix=order-") == [order]
+    assert get_json(orders, "/topics?prefix=x") == []
     assert list(pages(orders, "/topics?limit=1")) == [[order], [stock]]
-    assert told(orders, "/topics?sort=count&limit=1") in ([order], [stock])
+    assert get_json(orders, "/topics?sort=count&limit=1") in ([order], [stock])
 
 
 @pytest.mark.parametrize("topic", [b"stock", b"sto*"])
@@ -214,19 +214,19 @@ def test_a_read_may_wait_for_an_entry_of_its_topic(orders, topic):
         waiting.send(b"GET /logs?topic=%b&from=30&wait=30 HTTP/1.1\r\nHost: x\r\n\r\n" % topic)
         other.append(b'{"message":"other"}')
         other.append(b'{"message":"awaited","topic":"stock"}')
-        found = json.loads(waiting.answer().body)
+        found = json.loads(waiting.read_response().body)
         assert found == [{"id": 32, "message": "awaited", "topic": "stock"}]
-    assert told(orders, "/logs?topic=stock&from=33&wait=0.01") == []
+    assert get_json(orders, "/logs?topic=stock&from=33&wait=0.01") == []
 
 
 def test_only_topic_requests_are_refused_while_the_index_is_built(orders, monkeypatch):
     monkeypatch.setattr(node_topics, "INDEX_WAIT_TIMEOUT_S", 0.01)
-    orders.node.indexed.is_made = False
+    orders.node.topic_index.is_built = False
     for target in ("/logs?topic=stock", "/logs?topic=stock&wait=1", "/topics"):
-        answer = ask(orders, target)
-        assert (answer.status, answer.problem()["type"]) == (503, "/problems/not-ready")
-    assert told(orders, "/logs?topic=stock&last=0") == []
-    assert told(orders, "/logs?last=1") == [{"id": 30, "message": "30"}]
+        response = get(orders, target)
+        assert (response.status, response.problem()["type"]) == (503, "/problems/not-ready")
+    assert get_json(orders, "/logs?topic=stock&last=0") == []
+    assert get_json(orders, "/logs?last=1") == [{"id": 30, "message": "30"}]
     assert orders.append(b'{"message":"x","topic":"stock"}').status == 200
 
 
@@ -243,12 +243,12 @@ def next_entry(stream):
 
 
 def test_topic_stream_delivers_each_entry_once_across_reconnects(orders):
-    got = []
+    actual = []
     for count in (1, 3, 2, 4):
-        headers = {"Last-Event-ID": f"{got[-1]['id']}"} if got else {}
+        headers = {"Last-Event-ID": f"{actual[-1]['id']}"} if actual else {}
         with Stream(orders.port, "?topic=stock&from=1", headers) as stream:
-            got += [next_entry(stream) for _ in range(count)]
-    assert got == [{"id": n, "message": str(n), "topic": "stock"} for n in range(2, 30, 3)]
+            actual += [next_entry(stream) for _ in range(count)]
+    assert actual == [{"id": n, "message": str(n), "topic": "stock"} for n in range(2, 30, 3)]
 
 
 def test_a_stream_of_a_prefix_delivers_stored_and_new_entries(orders):
@@ -263,9 +263,9 @@ def test_a_stream_of_a_topic_waits_for_the_index(orders, monkeypatch):
     monkeypatch.setattr(node_topics, "INDEX_WAIT_TIMEOUT_S", 0.01)
     monkeypatch.setattr(follow, "INDEX_POLL_INTERVAL_S", 0.01)
     monkeypatch.setattr(follow, "HEARTBEAT_INTERVAL_S", 0.02)
-    orders.node.indexed.is_made = False
+    orders.node.topic_index.is_built = False
     with Stream(orders.port, "?topic=stock&from=29") as stream:
         assert stream.event().kind == "retry"
         assert stream.event().kind == ":"
-        orders.node.indexed.is_made = True
+        orders.node.topic_index.is_built = True
         assert next_entry(stream)["id"] == 29

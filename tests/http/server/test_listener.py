@@ -50,7 +50,7 @@ def test_ipv6_wildcard_also_accepts_ipv4():
         assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         with ExitStack() as stack:
-            listeners = [stack.enter_context(one) for one in listen("::", 0)]
+            listeners = [stack.enter_context(item) for item in listen("::", 0)]
             for address in ("127.0.0.1", "::1"):
                 socket.create_connection((address, listening_port(listeners))).close()
 
@@ -97,7 +97,7 @@ CLONE_NEWNET = 0x40000000
 LINK = {"Connection": "Upgrade", "Upgrade": "replog-link/1"}
 
 
-def test_the_replication_path_hands_a_connection_to_the_node(secondary):
+def test_the_replication_path_hands_the_connection_to_the_node(secondary):
     async def echo():
         link = await dial(secondary.url)
         sending = asyncio.ensure_future(link.send(frame))
@@ -108,24 +108,24 @@ def test_the_replication_path_hands_a_connection_to_the_node(secondary):
 
     frame = b"o" + bytes(1 << 21)
     asyncio.run(asyncio.wait_for(echo(), DEADLINE_S))
-    wait_until(lambda: secondary.node.links == 0, "the link's end is told")
+    wait_until(lambda: secondary.node.links == 0, "the node notices that the connection closed")
 
 
 def test_replication_connection_does_not_delay_server_shutdown(secondary):
     with secondary.connect() as link:
         link.send(request_bytes("GET", "/replication", None, LINK))
-        wait_until(lambda: secondary.node.links == 1, "the link stands")
+        wait_until(lambda: secondary.node.links == 1, "the replication connection is established")
         secondary.stop()
     assert secondary.failure is None
 
 
-@each("asked", ["replog-link/2", "h2c"])
-def test_replication_request_of_another_version_gets_upgrade_advice(secondary, asked):
+@each("protocol", ["replog-link/2", "h2c"])
+def test_replication_request_of_another_version_gets_upgrade_advice(secondary, protocol):
     with secondary.connect() as connection:
-        answer = connection.request("GET", "/replication", None, {**LINK, "Upgrade": asked})
-        assert answer.status == 426
-        assert answer.headers["upgrade"] == "replog-link/1"
-        assert "stop all nodes, upgrade them, start them again" in answer.problem()["detail"]
+        response = connection.request("GET", "/replication", None, {**LINK, "Upgrade": protocol})
+        assert response.status == 426
+        assert response.headers["upgrade"] == "replog-link/1"
+        assert "stop all nodes, upgrade them, start them again" in response.problem()["detail"]
         assert connection.request("GET", "/logs").status == 200
 
 
@@ -136,12 +136,12 @@ def test_server_installs_no_signal_handlers():
         node = FakeNode()
         stop = asyncio.Event()
 
-        def note(port):
+        def record_handlers(port):
             del port
             seen.extend(signal.getsignal(s) for s in (signal.SIGTERM, signal.SIGINT))
             stop.set()
 
-        await serve(create_app(node), node, port=0, stop=stop, on_listening=note)
+        await serve(create_app(node), node, port=0, stop=stop, on_listening=record_handlers)
         seen.append(node.stopping.is_set())
 
     with asyncio.Runner() as runner:

@@ -18,9 +18,9 @@ from tests.http.each import each
 from tests.http.raw import request_bytes
 from tests.support.waiting import wait_until
 
-MANY = b"GET /livez HTTP/1.1\r\nHost: x\r\n" + b"a:b\r\n" * HEADERS_MAX + b"\r\n"
-LONG = b"GET /livez HTTP/1.1\r\nHost: x\r\nX: " + b"x" * HEAD_BYTES_MAX
-COUNTED = {"X": "x" * UNBUDGETED_BYTES}
+TOO_MANY_HEADERS = b"GET /livez HTTP/1.1\r\nHost: x\r\n" + b"a:b\r\n" * HEADERS_MAX + b"\r\n"
+TOO_LONG_HEAD = b"GET /livez HTTP/1.1\r\nHost: x\r\nX: " + b"x" * HEAD_BYTES_MAX
+LARGE_HEADERS = {"X": "x" * UNBUDGETED_BYTES}
 
 
 def _head(*lines, first=b"POST /logs HTTP/1.1", host=b"Host: x"):
@@ -67,7 +67,7 @@ def test_a_host_is_a_name_or_an_address_with_or_without_a_port(host):
         (_head(first=b"GET / HTTP/2.0"), "bad-request"),
         (_head(first=b"GET /"), "bad-request"),
         (_head(first=b"CONNECT x:1 HTTP/1.1"), "bad-request"),
-        (MANY, "headers-too-large"),
+        (TOO_MANY_HEADERS, "headers-too-large"),
     ],
 )
 def test_invalid_head_is_refused(head, problem):
@@ -101,12 +101,12 @@ def test_repeated_heads_come_from_a_bounded_cache():
 # --- on a connection ---------------------------------------------------------------------------
 
 
-@each("head", [MANY, LONG, LONG + b"\r\n\r\n"])
+@each("head", [TOO_MANY_HEADERS, TOO_LONG_HEAD, TOO_LONG_HEAD + b"\r\n\r\n"])
 def test_a_head_that_is_too_large_is_refused(master, head):
     with master.connect() as connection:
         connection.send(head)
-        answer = connection.answer()
-        assert (answer.status, answer.problem()["type"]) == (431, "/problems/headers-too-large")
+        response = connection.read_response()
+        assert (response.status, response.problem()["type"]) == (431, "/problems/headers-too-large")
         assert connection.is_closed()
 
 
@@ -119,55 +119,66 @@ def test_body_is_received_wherever_the_head_is_split(master, missing, size):
     with master.connect() as connection:
         connection.send(request[:cut])
         wait_until(
-            lambda: [len(one._input) for one in master.serving.connections] == [cut], "it is read"
+            lambda: (
+                [len(connection_state._input) for connection_state in master.state.connections]
+                == [cut]
+            ),
+            "the server has read the first part",
         )
         connection.send(request[cut:])
-        assert connection.answer().status == 200
+        assert connection.read_response().status == 200
 
 
 def test_head_limit_applies_after_a_chunked_body(master):
     body = b"7\r\n" + b"message" + b"\r\n0\r\n\r\n"
     head = request_bytes("POST", "/logs", None, {"Transfer-Encoding": "chunked"})
     with master.connect() as connection:
-        connection.send(head + body + LONG + b":\r\n\r\n")
-        assert connection.answer().status == 400
-        assert connection.answer().status == 431
+        connection.send(head + body + TOO_LONG_HEAD + b":\r\n\r\n")
+        assert connection.read_response().status == 400
+        assert connection.read_response().status == 431
 
 
 def test_an_idle_connection_holds_nothing_of_its_last_request(master):
     with master.connect() as connection:
         for path, status in (("/livez", 200), ("/logs", 200), ("/none", 404)):
-            assert connection.request("GET", path, b"x" * 10, COUNTED).status == status
+            assert connection.request("GET", path, b"x" * 10, LARGE_HEADERS).status == status
             wait_until(
-                lambda: [one.is_idle for one in master.serving.connections] == [True],
-                "it is forgotten",
+                lambda: (
+                    [connection_state.is_idle for connection_state in master.state.connections]
+                    == [True]
+                ),
+                "the connection is idle",
             )
-            assert master.serving.buffer_budget.size == 0
+            assert master.state.buffer_budget.size == 0
 
 
 # --- chunked bodies -----------------------------------------------------------------------------
 
 
-WHOLE = b"5;a=b\r\nhello\r\n00a \t;x\r\n\r\n world\r\n\r\n0\r\nA: b\r\n\r\n"
+CHUNKED_BODY = b"5;a=b\r\nhello\r\n00a \t;x\r\n\r\n world\r\n\r\n0\r\nA: b\r\n\r\n"
 
 
-def _taken(data, size):
+def _decode_in_pieces(data, size):
     """Return the body, what was left over, and whether the body ended."""
-    chunks, body, held = ChunkedDecoder(), b"", b""
+    chunks, body, buffered = ChunkedDecoder(), b"", b""
     for start in range(0, len(data), size):
-        held += data[start : start + size]
+        buffered += data[start : start + size]
         while not chunks.has_ended:
-            piece, stop = chunks.decode(held, 0)
-            body, held = body + piece, held[stop:]
+            chunk, stop = chunks.decode(buffered, 0)
+            body, buffered = body + chunk, buffered[stop:]
             if not stop:
                 break
-    return body, held, chunks.has_ended
+    return body, buffered, chunks.has_ended
 
 
 @each("size", [1, 2, 3, 7, 1000])
 def test_chunked_body_decodes_the_same_wherever_it_is_split(size):
-    assert _taken(WHOLE + b"GET /", size) == (b"hello\r\n world\r\n", b"GET /", True)
-    assert _taken(WHOLE[:-1], size)[2] is False
+    assert _decode_in_pieces(CHUNKED_BODY + b"GET /", size) == (
+        b"hello\r\n world\r\n",
+        b"GET /",
+        True,
+    )
+    assert _decode_in_pieces(CHUNKED_BODY[:-1], size)[2] is False
 
 
 @each(
@@ -191,7 +202,7 @@ def test_chunked_body_decodes_the_same_wherever_it_is_split(size):
 )
 def test_invalid_chunked_body_is_refused(data):
     with pytest.raises(HttpError) as raised:
-        _taken(data, len(data))
+        _decode_in_pieces(data, len(data))
     assert raised.value.problem.kind.name == "bad-request"
 
 

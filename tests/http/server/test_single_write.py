@@ -6,12 +6,12 @@ from contextlib import contextmanager
 
 from replog.http.server.connection import ZERO_COPY_BYTES_MIN
 from tests.http.each import each
-from tests.http.served import Served
+from tests.http.server_pool import PooledServer
 from tests.support.waiting import DEADLINE_S
 
 
 @contextmanager
-def _answering(headers, body=b"body"):
+def _fixed_response(headers, body=b"body"):
     """Serve an application that returns this response to every request."""
 
     async def app(scope, receive, send):
@@ -25,31 +25,31 @@ def _answering(headers, body=b"body"):
 
 @contextmanager
 def _serving(app):
-    with Served() as served:
-        served.serving.app = app
-        with served.connect() as connection:
+    with PooledServer() as server:
+        server.state.app = app
+        with server.connect() as connection:
             yield connection
 
 
 def test_ordinary_response_is_complete_and_keeps_the_connection_open():
-    with _answering([(b"content-length", b"4"), (b"x", b"y")]) as connection:
+    with _fixed_response([(b"content-length", b"4"), (b"x", b"y")]) as connection:
         for _ in range(2):
-            answer = connection.request("GET", "/")
-            assert (answer.body, answer.headers["x"]) == (b"body", "y")
-            assert "date" in answer.headers
+            response = connection.request("GET", "/")
+            assert (response.body, response.headers["x"]) == (b"body", "y")
+            assert "date" in response.headers
 
 
 def test_connection_close_header_closes_the_connection():
-    with _answering([(b"content-length", b"4"), (b"connection", b"close")]) as connection:
+    with _fixed_response([(b"content-length", b"4"), (b"connection", b"close")]) as connection:
         assert connection.request("GET", "/").body == b"body"
         assert connection.is_closed()
 
 
 def test_response_without_a_length_is_chunked():
-    with _answering([]) as connection:
-        answer = connection.request("GET", "/")
-        assert answer.headers["transfer-encoding"] == "chunked"
-        assert answer.body == b"body"
+    with _fixed_response([]) as connection:
+        response = connection.request("GET", "/")
+        assert response.headers["transfer-encoding"] == "chunked"
+        assert response.body == b"body"
 
 
 @each("method", ["GET", "HEAD"])
@@ -66,14 +66,14 @@ def test_chunks_of_any_length_come_as_they_were_sent(method):
 
     with _serving(app) as connection:
         for _ in range(2):
-            answer = connection.request(method, "/")
-            wanted = b"".join((*bodies, bodies[-1], bodies[-1]))
-            assert answer.body == (wanted if method == "GET" else b"")
+            response = connection.request(method, "/")
+            expected = b"".join((*bodies, bodies[-1], bodies[-1]))
+            assert response.body == (expected if method == "GET" else b"")
 
 
 def test_stalled_clients_share_unsent_chunks():
     body = bytes(16 * 1024 * 1024)
-    held = []
+    references = []
     is_sent = threading.Event()
 
     async def app(scope, receive, send):
@@ -81,7 +81,7 @@ def test_stalled_clients_share_unsent_chunks():
         before = sys.getrefcount(body)
         await send({"type": "http.response.start", "status": 200, "headers": []})
         await send({"type": "http.response.body", "body": body, "more_body": True})
-        held.append(sys.getrefcount(body) - before)
+        references.append(sys.getrefcount(body) - before)
         is_sent.set()
         await receive()
         await receive()
@@ -89,7 +89,7 @@ def test_stalled_clients_share_unsent_chunks():
     with _serving(app) as connection:
         connection.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         assert is_sent.wait(DEADLINE_S)
-    assert held == [1], "the transport holds the very bytes"
+    assert references == [1], "the transport holds the same bytes object, not a copy"
 
 
 @each(
@@ -101,10 +101,10 @@ def test_stalled_clients_share_unsent_chunks():
     ],
 )
 def test_response_with_a_wrong_head_never_arrives_complete(headers):
-    with _answering(headers) as connection:
+    with _fixed_response(headers) as connection:
         try:
-            answer = connection.request("GET", "/")
+            response = connection.request("GET", "/")
         except EOFError:
             return  # aborted
-        assert answer.status == 500
-        assert "z" not in answer.headers
+        assert response.status == 500
+        assert "z" not in response.headers

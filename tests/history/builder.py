@@ -11,7 +11,7 @@ from replog.history.records import AppendRecord, DiskRecord, FaultRecord, NodesR
 M, S1, S2 = NODES = ("http://m:8000", "http://s1:8001", "http://s2:8002")
 
 
-class Made:
+class HistoryBuilder:
     """A history in which each operation takes one time unit, unless the test sets its times."""
 
     def __init__(self, nodes=NODES):
@@ -61,34 +61,34 @@ class Made:
     def fault(self, what, node=None, within_s=None):
         self.lines.append(FaultRecord(self.now(), what, node, within_s))
 
-    def disks(self, *each, snapshot="end"):
+    def disks(self, *contents, snapshot="end"):
         """Add a snapshot of all disks, the master's first. None omits a disk."""
         at = self.now()
-        for node, messages in zip(NODES, each, strict=False):
+        for node, messages in zip(NODES, contents, strict=False):
             if messages is not None:
                 self.lines.append(DiskRecord(at, snapshot, node, list(messages)))
 
-    def hashed_disks(self, *each):
+    def hashed_disks(self, *contents):
         """Add a snapshot that gives hashes instead of messages."""
-        self.disks(*each)
-        for disk, held in zip(self.lines[-len(each) :], each, strict=True):
-            disk.messages, disk.last, disk.sha256 = None, len(held), digest(held)
+        self.disks(*contents)
+        for disk, messages in zip(self.lines[-len(contents) :], contents, strict=True):
+            disk.messages, disk.last, disk.sha256 = None, len(messages), digest(messages)
 
     def data(self):
         return [msgspec.json.encode(line) for line in self.lines]
 
-    def judge(self):
+    def check(self):
         return check_history(self.data())
 
     def kinds(self):
         """Return the distinct kinds of finding."""
-        return list(dict.fromkeys(finding.kind for finding in self.judge().findings))
+        return list(dict.fromkeys(finding.kind for finding in self.check().findings))
 
 
 def digest(messages, first=1):
     """Return the SHA-256 of entry lines, as specified in docs/internals/histories.md."""
     lines = [
-        f'{{"id":{place},"message":{json.dumps(message, ensure_ascii=False)}}}\n'
-        for place, message in enumerate(messages, first)
+        f'{{"id":{entry_id},"message":{json.dumps(message, ensure_ascii=False)}}}\n'
+        for entry_id, message in enumerate(messages, first)
     ]
     return sha256("".join(lines).encode()).hexdigest()

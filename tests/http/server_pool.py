@@ -21,50 +21,50 @@ from tests.http.raw import Connection, request_bytes
 from tests.support.cluster import UNUSED_TLS
 from tests.support.waiting import DEADLINE_S, wait_until
 
-PATIENT = ClientTimeouts(headers_s=DEADLINE_S, body_s=DEADLINE_S, unread_s=DEADLINE_S)
+LONG_TIMEOUTS = ClientTimeouts(headers_s=DEADLINE_S, body_s=DEADLINE_S, unread_s=DEADLINE_S)
 """Long timeouts, because a test's client can be slow on a busy machine."""
 
 
-class _Exchange(PeerClient):
+class _RestrictedPeerClient(PeerClient):
     """A peer client that contacts only the servers started by this test."""
 
     def __init__(self, allowed):
         super().__init__()
         self._allowed = allowed
 
-    async def __call__(self, url, method, target, **more):
+    async def __call__(self, url, method, target, **options):
         if url not in self._allowed:
-            raise NoResponseError(f"{url} is none of this test's")
-        return await super().__call__(url, method, target, **more)
+            raise NoResponseError(f"{url} was not started by this test")
+        return await super().__call__(url, method, target, **options)
 
 
-_KEPT = defaultdict(list)
+_IDLE_SERVERS = defaultdict(list)
 
 
-class Served:
+class PooledServer:
     """A context manager that borrows a server from a pool.
 
-    Starting a server costs more than most tests, so it is reset and reused afterwards. `end_all`
+    Starting a server costs more than most tests, so it is reset and reused afterwards. `stop_all`
     stops the pooled servers.
     """
 
     def __init__(self, role=Role.MASTER, **settings):
-        self._asked = role, tuple(sorted(settings.items()))
+        self._pool_key = role, tuple(sorted(settings.items()))
 
     def __enter__(self):
-        kept = _KEPT[self._asked]
-        self._server = kept.pop() if kept else Server(self._asked[0], **dict(self._asked[1]))
+        idle = _IDLE_SERVERS[self._pool_key]
+        self._server = idle.pop() if idle else Server(self._pool_key[0], **dict(self._pool_key[1]))
         return self._server
 
     def __exit__(self, *error):
-        if self._server.renew():
-            _KEPT[self._asked].append(self._server)
+        if self._server.reset():
+            _IDLE_SERVERS[self._pool_key].append(self._server)
 
     @staticmethod
-    def end_all():
-        for kept in _KEPT.values():
-            while kept:
-                kept.pop().stop()
+    def stop_all():
+        for idle in _IDLE_SERVERS.values():
+            while idle:
+                idle.pop().stop()
 
 
 class Server:
@@ -75,7 +75,7 @@ class Server:
         role,
         *,
         limits=None,
-        timeouts=PATIENT,
+        timeouts=LONG_TIMEOUTS,
         sweep_interval_s=1.0,
         grace_s=0.5,
         default_timeout_s=None,
@@ -83,51 +83,51 @@ class Server:
         self._role = role
         self._limits = limits or Limits()
         self._default_timeout_s = default_timeout_s
-        self._serving_as = {
+        self._serve_options = {
             "timeouts": timeouts, "sweep_interval_s": sweep_interval_s, "grace_s": grace_s,
         }  # fmt: skip
         self._is_listening = threading.Event()
-        self._is_asked_to_stop = False
-        self.others = set()
+        self._is_stop_requested = False
+        self.allowed_urls = set()
         """The URLs that the node may contact: those of the servers that the test started."""
         self.failure = None
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
-        assert self._is_listening.wait(DEADLINE_S), "the server does not listen"
+        assert self._is_listening.wait(DEADLINE_S), "the server did not start listening"
         if self.failure is not None:
             raise self.failure
 
-    def renew(self):
+    def reset(self):
         """Reset the server for the next test. Return False if it has stopped."""
-        if self._is_asked_to_stop:
+        if self._is_stop_requested:
             self.stop()
-            assert not self._is_at_work()
+            assert not self._is_busy()
         else:
-            asyncio.run_coroutine_threadsafe(self._renew(), self._loop).result(DEADLINE_S)
-        return not self._is_asked_to_stop
+            asyncio.run_coroutine_threadsafe(self._reset(), self._loop).result(DEADLINE_S)
+        return not self._is_stop_requested
 
-    def _is_at_work(self):
+    def _is_busy(self):
         appends = self.app.log_routes.appends
         return appends.waiting.count or appends.bytes_in_flight or self.node.open_reads
 
-    async def _renew(self):
+    async def _reset(self):
         self.node.stopping.set()  # ends pending requests
-        self._exchange.close()
+        self._peer_client.close()
         for transport in self.node.transports:
             transport.abort()
-        while self.serving.connections or self.serving.tasks or self._is_at_work():
-            for connection in list(self.serving.connections):
+        while self.state.connections or self.state.tasks or self._is_busy():
+            for connection in list(self.state.connections):
                 connection.abort()
             await asyncio.sleep(0.001)
-        self.others.clear()
-        self.serving.app, self.serving.buffer_budget = self.app, BufferBudget()
-        self.serving.shared_body_budget = SharedBodyBudget()
-        followers = self.app.log_routes.subscribers
+        self.allowed_urls.clear()
+        self.state.app, self.state.buffer_budget = self.app, BufferBudget()
+        self.state.shared_body_budget = SharedBodyBudget()
+        subscribers = self.app.log_routes.subscribers
         # Reset these objects in place, because the routes hold references to them.
-        self._exchange.__init__(self.others)
+        self._peer_client.__init__(self.allowed_urls)
         vars(self.node).clear()
         self.node.__init__(self._role)
-        followers.__init__(self.node, followers_max=self._limits.followers_max)
+        subscribers.__init__(self.node, followers_max=self._limits.followers_max)
 
     @property
     def url(self):
@@ -136,32 +136,32 @@ class Server:
     def connect(self, *, receive_buffer=None):
         return Connection(self.port, receive_buffer=receive_buffer)
 
-    def request(self, *given, **named):
+    def request(self, *arguments, **options):
         """Send a request on a new connection."""
         with self.connect() as connection:
-            return connection.request(*given, **named)
+            return connection.request(*arguments, **options)
 
-    def append(self, *given):
+    def append(self, *arguments):
         with self.connect() as connection:
-            return connection.append(*given)
+            return connection.append(*arguments)
 
     @contextmanager
-    def waiting_append(self, *, is_direct):
+    def waiting_append(self, *, uses_fast_path):
         """Open a connection whose append waits for more nodes than are reachable.
 
         Args:
-            is_direct: Use the fast path. Otherwise the client waits for `100 Continue`.
+            uses_fast_path: Use the fast path. Otherwise the client waits for `100 Continue`.
         """
         self.on_loop(lambda: setattr(self.node, "reachable", 1))
         body = b'{"message":"x"}'
         headers = {"Content-Type": "application/json"}
-        if not is_direct:
+        if not uses_fast_path:
             headers["Expect"] = "100-continue"
         request = request_bytes("POST", "/logs", body, headers)
         with self.connect() as connection:
-            connection.send(request if is_direct else request[: -len(body)])
-            if not is_direct:
-                assert connection.answer().status == 100
+            connection.send(request if uses_fast_path else request[: -len(body)])
+            if not uses_fast_path:
+                assert connection.read_response().status == 100
                 connection.send(body)
             wait_until(lambda: self.on_loop(lambda: self.node.waiting) == 1, "the append waits")
             yield connection
@@ -178,19 +178,19 @@ class Server:
 
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result(DEADLINE_S)
 
-    def lead(self, *urls):
+    def set_secondaries(self, *urls):
         """Give the fake master secondaries at `urls`, and allow it to contact them."""
         health = self.node.health()
-        one = health.secondaries[0]
-        changed = replace(health, secondaries=tuple(replace(one, url=url) for url in urls))
+        template = health.secondaries[0]
+        changed = replace(health, secondaries=tuple(replace(template, url=url) for url in urls))
         self.node.health = lambda: changed
         self.node.url = self.url
-        self.others |= set(urls)
+        self.allowed_urls |= set(urls)
 
     def request_stop(self):
         """Request the stop only once, since the loop may close at any time afterwards."""
-        if not self._is_asked_to_stop:
-            self._is_asked_to_stop = True
+        if not self._is_stop_requested:
+            self._is_stop_requested = True
             self._loop.call_soon_threadsafe(self._stop.set)
 
     def stop(self):
@@ -214,31 +214,31 @@ class Server:
         self._loop = asyncio.get_running_loop()
         self._stop = asyncio.Event()
         self.node = FakeNode(self._role)
-        self._exchange = _Exchange(self.others)
+        self._peer_client = _RestrictedPeerClient(self.allowed_urls)
         self.app = create_app(
             self.node,
             limits=self._limits,
             default_timeout_s=self._default_timeout_s,
-            peer_client=self._exchange,
+            peer_client=self._peer_client,
         )
-        with patch.object(listener, "ServerState", self._note_serving):
+        with patch.object(listener, "ServerState", self._capture_state):
             serving = asyncio.ensure_future(
                 listener.serve(
                     self.app,
                     self.node,
                     port=0,
                     stop=self._stop,
-                    on_listening=self._note_port,
-                    **self._serving_as,
+                    on_listening=self._capture_port,
+                    **self._serve_options,
                 )
             )
             await asyncio.sleep(0)
         await serving
 
-    def _note_serving(self, *given, **named):
-        self.serving = ServerState(*given, **named)
-        return self.serving
+    def _capture_state(self, *arguments, **options):
+        self.state = ServerState(*arguments, **options)
+        return self.state
 
-    def _note_port(self, port):
+    def _capture_port(self, port):
         self.port = port
         self._is_listening.set()
