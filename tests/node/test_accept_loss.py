@@ -42,13 +42,13 @@ def test_accepted_loss_quarantines_damaged_bytes_and_appends_resume(tmp_path, ro
     before = write_three_batches(tmp_path)
     flip(tmp_path, rotted)
     directory = opened(tmp_path)
-    assert directory.log.damage, "without the operator's word nothing is given up"
+    assert directory.log.damage, "nothing is discarded without --accept-loss"
     directory.close()
 
     directory = opened(tmp_path, accept_loss=True)
     assert not directory.log.damage
     assert directory.log.durable.last_id == last_good
-    assert directory.log.truncations, "it is said"
+    assert directory.log.truncations, "the truncation is reported"
     directory.log.append((b'"new"',), epoch=Epoch(2), committed_id=EntryId(0), time_ms=2)
     assert directory.log.sync().last_id == last_good + 1
     directory.close()
@@ -100,7 +100,9 @@ def test_unsettled_loss_persists_after_the_log_verifies_again(tmp_path):
     directory.update_state(is_loss_unsettled=False)
     directory.close()
     directory = opened(tmp_path)
-    assert not directory.state.is_loss_unsettled, "settled once every secondary was heard"
+    assert not directory.state.is_loss_unsettled, (
+        "the loss is settled only after every secondary has responded"
+    )
     directory.close()
 
 
@@ -144,7 +146,7 @@ def test_lost_marks_leave_the_end_of_the_log_unsettled(tmp_path, *, is_cut):
     if is_cut:
         segment.unlink()
     directory = opened(tmp_path)
-    assert directory.state.is_loss_unsettled, "nobody knows here where the log should end"
+    assert directory.state.is_loss_unsettled, "this node cannot know where its log should end"
     directory.close()
     directory = opened(tmp_path, accept_loss=True)
     assert not directory.state.is_loss_unsettled

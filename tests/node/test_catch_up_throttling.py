@@ -10,12 +10,12 @@ from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S
 
 LONG = "x" * 700_000
-"""A message whose frame goes in several parts."""
+"""A message whose frame is sent in several fragments."""
 
 
 @pytest.fixture
 def rests_s(monkeypatch):
-    """The pause before each part of each long frame, in seconds."""
+    """The delay before each fragment of each long frame, in seconds."""
     noted = []
     send = Connection.send
 
@@ -41,9 +41,9 @@ async def test_catch_up_is_throttled_only_while_appends_arrive(
         await master.stored(f"{number} {LONG}", w=2)
     assert set(rests_s) <= {0.0}, "s1 keeps up"
     rests_s.clear()
-    if is_busy:  # however slow the machine is
+    if is_busy:  # Keep appends active, even on a slow machine.
         monkeypatch.setattr("replog.node.executor.APPENDS_ACTIVE_WINDOW_S", DEADLINE_S)
-    else:  # nobody has appended since it started
+    else:  # The restarted master has seen no appends.
         await nodes.stop("master")
         master = await nodes.master("s1", "s2")
     s2 = await nodes.secondary("s2")
@@ -56,7 +56,7 @@ async def test_catch_up_is_throttled_only_while_appends_arrive(
             await master.stored("short", w=2)
         assert THROTTLE_DELAY_S in rests_s
     else:
-        await until(is_level, "it is level")
+        await until(is_level, "the secondary has caught up")
         assert rests_s == [0.0] * len(rests_s) != []
 
 
@@ -74,4 +74,6 @@ async def test_catch_up_is_not_throttled_when_an_append_waits_for_it(nodes, rest
         await master.stored("here", w=1)
     await everywhere
     assert len(rests_s) > 2
-    assert rests_s[1:] == [0.0] * len(rests_s[1:]), "the first frame does not know yet"
+    assert rests_s[1:] == [0.0] * len(rests_s[1:]), (
+        "the first frame is sent before the waiting append is noticed"
+    )

@@ -19,7 +19,7 @@ from tests.support.nodes import Nodes, until
 
 
 def rot(node, at):
-    """Flip a bit of the one segment of a node."""
+    """Flip a bit in a node's only segment."""
     [path] = (node.directory / "segments").iterdir()
     with path.open("r+b") as file:
         file.seek(at)
@@ -68,7 +68,7 @@ async def test_corrupt_trailer_on_the_master_does_not_truncate_a_secondary(nodes
     rot(master, content.find(b'"}}\n', content.find(b'"message":"two"')) - 3)
     s2 = await nodes.secondary("s2")
     await all_equal(master, s1, s2)
-    assert not (s2.directory / "quarantine").exists(), "nothing was cut"
+    assert not (s2.directory / "quarantine").exists(), "nothing was truncated"
     await appended(master, "five")
     await all_equal(master, s1, s2)
 
@@ -109,7 +109,7 @@ async def test_damaged_secondary_is_not_ready_and_reports_the_location(nodes):
     rot(s1, at)
     damage = damage_of(s1)
     s1 = await nodes.secondary("s1")
-    await until(lambda: bool(s1.node.readiness()), "it is not ready")
+    await until(lambda: bool(s1.node.readiness()), "the secondary is not ready")
     [reason] = s1.node.readiness()
     assert damage.segment in reason
     assert f"at byte {damage.offset}, entry 2 to entry 2" in reason
@@ -163,7 +163,7 @@ async def test_head_lookup_in_a_damaged_range_reports_the_damage_first(nodes):
     rot(master, place_of(master, b'"two"') + 2)
     node._disk_log.reverify([EntryId(2)])
     node._executor.perform(FindHeads(LinkId(1), (heads[1],)))
-    await until(lambda: len(told) > 1, "it is looked up")
+    await until(lambda: len(told) > 1, "the lookup has finished")
     found, looked_up = told
     assert isinstance(found, DamageFound)
     assert looked_up == HeadsFound(LinkId(1), (heads[1],), (False,))

@@ -69,7 +69,7 @@ async def test_secondary_directory_needs_take_over_to_start_as_master(nodes):
     new = await nodes.master("s2", name="s1", take_over=True)
     assert (await new.stored("two")).first_id == 2
     old = await nodes.master("s2")
-    await until(lambda: old.node.health().status == "superseded", "the old one knows")
+    await until(lambda: old.node.health().status == "superseded", "the old master is superseded")
     await new.stored("three")
 
 
@@ -178,7 +178,7 @@ async def test_emptied_master_refuses_appends_until_it_is_restored(nodes):
     assert isinstance(outcome, Refused)
     assert outcome.reason is RefusalReason.LOG_FOUND_ELSEWHERE
     assert "replog restore" in outcome.detail
-    assert empty.node.health().log_id is None, "it has not begun a log of its own"
+    assert empty.node.health().log_id is None, "the master has not created a new log"
     await nodes.stop("master")
     shutil.rmtree(master.directory)
     with pytest.raises(RestoreError, match="--force"):
@@ -206,6 +206,8 @@ def test_failover_directory_opens_in_either_role(tmp_path):
     assert followed.state.has_failover
     followed.update_state(is_loss_unsettled=True)
     followed.update_state(epoch=Epoch(2), epoch_owner=NodeId("another/1"))
-    assert followed.state.is_loss_unsettled, "it votes again when that one has given it all"
+    assert followed.state.is_loss_unsettled, (
+        "the node votes again only after that master has sent all entries"
+    )
     followed.close()
     open_directory(disk, path, role=Role.MASTER, take_over=False).close()

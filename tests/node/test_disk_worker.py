@@ -47,7 +47,7 @@ def _this_disk_is_quick(monkeypatch):
 
 
 class Bench:
-    """A writer on a log of three batches, with the events that it emitted."""
+    """A disk worker on a log of three batches, with the events that it emitted."""
 
     def __init__(self, path):
         self.disk = FaultyFilesystem()
@@ -88,7 +88,7 @@ def bench(tmp_path):
 
 
 def persist(number, size=1):
-    """Return two appends that came together."""
+    """Return a job with two appends that arrived together."""
     messages = (b'"%b"' % (b"x" * size), b'"y"')
     return Persist(EntryId(number), messages, Epoch(1), EntryId(number - 1))
 
@@ -102,7 +102,7 @@ async def test_small_append_is_written_inline_when_the_queue_is_empty(bench):
         bench.events.clear()
         bench.writer.submit(persist(number))
         assert kinds(bench.events) == [Written]
-        await until(lambda: kinds(bench.events) == [Written, Persisted], "it is synced")
+        await until(lambda: kinds(bench.events) == [Written, Persisted], "the batch is synced")
     assert bench.directory.log.durable.last_id == 7
 
 
@@ -124,7 +124,7 @@ async def test_single_append_or_first_after_idle_is_written_by_the_thread(tmp_pa
             bench.writer.submit(job)
             assert bench.events == []
             monkeypatch.setattr(INLINE_WRITE_WINDOW_S, float("inf"))
-            await until(lambda: kinds(bench.events) == [Written, Persisted], "it is stored")
+            await until(lambda: kinds(bench.events) == [Written, Persisted], "the append is stored")
 
 
 async def test_batch_of_many_short_entries_is_written_by_the_thread(bench):
@@ -132,7 +132,7 @@ async def test_batch_of_many_short_entries_is_written_by_the_thread(bench):
     messages = (b'""',) * 10_000
     bench.writer.submit(Persist(EntryId(4), messages, Epoch(1), EntryId(3)))
     assert bench.events == []
-    await until(lambda: kinds(bench.events) == [Written, Persisted], "they are stored")
+    await until(lambda: kinds(bench.events) == [Written, Persisted], "the batches are stored")
 
 
 async def test_event_loop_writes_nothing_while_syncs_are_slow(bench, monkeypatch):
@@ -143,7 +143,7 @@ async def test_event_loop_writes_nothing_while_syncs_are_slow(bench, monkeypatch
     bench.events.clear()
     bench.writer.submit(persist(5))
     assert bench.events == []
-    await until(lambda: kinds(bench.events) == [Written, Persisted], "a quick one")
+    await until(lambda: kinds(bench.events) == [Written, Persisted], "a fast sync")
     bench.events.clear()
     bench.writer.submit(persist(6))
     assert kinds(bench.events) == [Written]
@@ -158,7 +158,10 @@ async def test_inline_write_on_a_full_disk_is_refused_and_rolled_back(bench):
     bench.events.clear()
     bench.writer.submit(persist(4))
     assert bench.events == []  # the thread checks whether the disk has recovered
-    await until(lambda: kinds(bench.events) == [Written, Persisted], "there is space")
+    await until(
+        lambda: kinds(bench.events) == [Written, Persisted],
+        "the write succeeds once there is space",
+    )
     assert bench.directory.log.head.last_id == before.last_id + 2
 
 
@@ -175,12 +178,15 @@ async def test_inline_write_that_cannot_be_rolled_back_stops_the_node(bench):
 async def test_truncation_waits_for_disk_space(bench):
     bench.disk.refuses = ("quarantine/",)
     bench.writer.submit(TruncateLog(bench.heads[0]))
-    await until(lambda: bench.disk.refused >= 2, "it is tried again")
+    await until(lambda: bench.disk.refused >= 2, "the job is retried")
     assert bench.directory.log.head == bench.heads[2]
-    await until(lambda: len(bench.events) >= 2, "it is told each time")
+    await until(lambda: len(bench.events) >= 2, "each failure is reported")
     assert set(kinds(bench.events)) == {DiskWriteDelayed}
     bench.disk.refuses = ()
-    await until(lambda: bench.events[-1] == LogTruncated(bench.heads[0]), "there is space")
+    await until(
+        lambda: bench.events[-1] == LogTruncated(bench.heads[0]),
+        "the job succeeds once there is space",
+    )
 
 
 async def test_truncation_to_a_damaged_batch_is_refused_without_stopping_the_node(bench, tmp_path):
@@ -192,7 +198,7 @@ async def test_truncation_to_a_damaged_batch_is_refused_without_stopping_the_nod
     assert log.scrub_next()
     bench.writer.submit(TruncateLog(bench.heads[1]))
     expected = [*map(DamageFound, log.damage), TruncateRefused()]
-    await until(lambda: bench.events == expected, "the cut is refused")
+    await until(lambda: bench.events == expected, "the truncation is refused")
     assert log.head == bench.heads[0]
 
 
@@ -200,10 +206,12 @@ async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
     """Nothing changed, so the core reports its log and receives the truncation again."""
     bench.disk.fails_read_opens = True
     bench.writer.submit(TruncateLog(bench.heads[0]))
-    await until(lambda: kinds(bench.events) == [DiskWriteDelayed, TruncateRefused], "it is refused")
+    await until(
+        lambda: kinds(bench.events) == [DiskWriteDelayed, TruncateRefused], "the truncation is refused"
+    )
     bench.disk.fails_read_opens = False
     bench.writer.submit(TruncateLog(bench.heads[0]))
-    await until(lambda: bench.events[-1] == LogTruncated(bench.heads[0]), "it can be read")
+    await until(lambda: bench.events[-1] == LogTruncated(bench.heads[0]), "the truncation succeeds")
 
 
 @pytest.mark.parametrize(
@@ -219,10 +227,10 @@ async def test_node_state_write_is_retried_until_it_succeeds(bench, job):
     bench.disk.refuses, bench.disk.refusal = ("node.json",), errno.EMFILE
     before = bench.directory.state
     bench.writer.submit(job)
-    await until(lambda: bench.disk.refused >= 2, "it is tried again")
+    await until(lambda: bench.disk.refused >= 2, "the job is retried")
     assert bench.directory.state == before
     bench.disk.refuses = ()
-    await until(lambda: bench.directory.state != before, "the disk takes it")
+    await until(lambda: bench.directory.state != before, "the write succeeds")
 
 
 async def test_range_that_verifies_again_counts_as_repaired(bench):
@@ -230,7 +238,7 @@ async def test_range_that_verifies_again_counts_as_repaired(bench):
     before, after = bench.heads[:2]
     damage = Damage(before, after.last_id, "1.ndjson", 9, "EIO", after.last_id)
     bench.writer.submit(Repair(damage, ()))
-    await until(lambda: bool(bench.events), "it was looked at")
+    await until(lambda: bool(bench.events), "the repair has finished")
     assert bench.events == [DamageRepaired(damage, bench.heads[2])]
 
 
@@ -243,24 +251,24 @@ async def test_repair_fails_when_the_range_is_still_damaged(bench, tmp_path, mon
     [damage] = log.damage
     monkeypatch.setattr(log, "repair", lambda *_: log.head)
     bench.writer.submit(Repair(damage, ()))
-    await until(lambda: kinds(bench.events) == [DamageFound, RepairFailed], "it did not help")
+    await until(lambda: kinds(bench.events) == [DamageFound, RepairFailed], "the repair has failed")
 
 
 async def test_accepted_loss_is_persisted_when_a_newer_update_supersedes_it(bench):
     bench.disk.refuses = ("node.json",)
     accepted = Position(Epoch(3), EntryId(2))
     bench.writer.submit(StoreTailLoss(is_resolved=True, accepted_loss=accepted))
-    await until(lambda: bench.disk.refused >= 1, "it waits")
+    await until(lambda: bench.disk.refused >= 1, "the job waits")
     bench.writer.submit(StoreTailLoss(is_resolved=False))
     bench.disk.refuses = ()
-    await until(lambda: bench.directory.state.accepted == accepted, "it is noted")
-    assert bench.directory.state.is_loss_unsettled, "the newest counts"
+    await until(lambda: bench.directory.state.accepted == accepted, "the state is stored")
+    assert bench.directory.state.is_loss_unsettled, "the latest update wins"
 
 
 async def test_stop_abandons_a_truncation_that_waits_for_space(bench):
     bench.disk.refuses = ("quarantine/",)
     bench.writer.submit(TruncateLog(GENESIS))
-    await until(lambda: bench.disk.refused >= 1, "there is none")
+    await until(lambda: bench.disk.refused >= 1, "the write fails for lack of space")
     assert await bench.writer.drain_and_close(lambda: None, timeout_s=0.5)
     assert bench.directory.log.head == bench.heads[2]
 
@@ -270,17 +278,20 @@ async def test_appends_do_not_wait_for_a_state_update_on_a_full_disk(bench):
     bench.writer.submit(StoreTailLoss(is_resolved=True))
     bench.writer.submit(StoreMembers(("http://old",)))
     bench.writer.submit(Persist(EntryId(4), (b'"4"',), Epoch(1), EntryId(3)))
-    await until(lambda: any(isinstance(e, Persisted) for e in bench.events), "it is stored")
+    await until(lambda: any(isinstance(e, Persisted) for e in bench.events), "the append is stored")
     bench.writer.submit(StoreMembers(("http://new",)))
-    await until(lambda: bench.disk.refused >= 3, "the notes are not")
+    await until(lambda: bench.disk.refused >= 3, "the state updates have failed")
     bench.disk.refuses = ()
-    await until(lambda: not bench.directory.state.is_loss_unsettled, "there is space")
-    await until(lambda: bench.directory.state.members == ("http://new",), "the newest counts")
-    await until(lambda: bench.is_idle, "jobs that were tried again count as often")
+    await until(
+        lambda: not bench.directory.state.is_loss_unsettled,
+        "the state is stored once there is space",
+    )
+    await until(lambda: bench.directory.state.members == ("http://new",), "the latest update wins")
+    await until(lambda: bench.is_idle, "retried jobs are counted as completed")
     bench.events.clear()
     bench.writer.submit(persist(5))
     assert kinds(bench.events) == [Written]
-    await until(lambda: kinds(bench.events) == [Written, Persisted], "it is stored")
+    await until(lambda: kinds(bench.events) == [Written, Persisted], "the append is stored")
     assert bench.directory.state.members == ("http://new",)
 
 
@@ -294,7 +305,7 @@ async def test_membership_change_is_reported_before_its_job_completes(bench):
     bench.events.clear()
     bench.writer.submit(TruncateLog(before))
     told = [MembersChanged(None), LogTruncated(before)]
-    await until(lambda: bench.events == told, "both are cut off")
+    await until(lambda: bench.events == told, "both batches are truncated")
 
 
 async def test_truncated_membership_is_forgotten(bench):
@@ -306,7 +317,7 @@ async def test_truncated_membership_is_forgotten(bench):
     await until(lambda: bench.directory.state.list_number == 2, "both are stored")
     [first, _] = [event.head for event in bench.events if isinstance(event, Persisted)]
     bench.writer.submit(TruncateLog(first))
-    await until(lambda: bench.events[-1] == LogTruncated(first), "the second one is cut off")
+    await until(lambda: bench.events[-1] == LogTruncated(first), "the second batch is truncated")
     assert bench.directory.state.list_number == 1
 
 

@@ -30,10 +30,12 @@ def test_trace_follows_an_entry_across_all_nodes_by_id(tmp_path, caplog):
             await master.stored("one")
             await master.stored("two")
             url = nodes.url("s1")
-            await until(lambda: steps().count("shown") == 2, "both show it")
+            await until(lambda: steps().count("shown") == 2, "both nodes serve the entry")
             told = steps()
             in_order = ["appended", f"sent to {url}", f"acknowledged by {url}", "answered"]
-            assert [step for step in told if step in in_order] == in_order, "of the master"
+            assert [step for step in told if step in in_order] == in_order, (
+                "the master logs this step"
+            )
             assert f"received from {nodes.url('master')}" in told
             assert f"acknowledged to {nodes.url('master')}" in told
             assert told.count("written") == told.count("stored") == told.count("committed") == 2
@@ -54,7 +56,7 @@ def test_trace_does_not_log_an_unreadable_entry_as_sent(caplog):
 
 
 def test_trace_frees_the_state_of_a_closed_link():
-    """P10: links come and go for as long as a node lives."""
+    """Links open and close throughout a node's life, so their state must be freed (P10)."""
     trail = EntryTrace(EntryId(0), visible_id=EntryId(0), link_name=str)
 
     def live(number):
@@ -71,7 +73,7 @@ def test_trace_frees_the_state_of_a_closed_link():
         grown, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert grown < 10_000, "some bytes a link are kept"
+    assert grown < 10_000, "memory grows with each closed link"
 
 
 failures = []
@@ -150,7 +152,7 @@ async def test_internal_error_stops_the_node_and_blocks_further_events():
     stepper = new_stepper()
 
     def perform(effect):
-        assert effect != LogMessage(LogLevel.INFO, str(closed(1))), "the defect"
+        assert effect != LogMessage(LogLevel.INFO, str(closed(1))), "the planted error"
 
     stepper.start(core, perform)
     with pytest.raises(AssertionError, match="the defect"):

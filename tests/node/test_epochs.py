@@ -53,7 +53,7 @@ async def test_one_of_two_masters_with_copied_directories_is_superseded(nodes, t
     copy = await nodes.master("s1", name="copy")
     await until(
         lambda: "superseded" in (nodes.running["master"].node.health().status, status(copy)),
-        "one of them gives way",
+        "one master is superseded",
     )
     assert await copy.ids() == [1, 2]
     both = [await nodes.running[name].append("x", w=2) for name in ("master", "copy")]
@@ -101,7 +101,7 @@ async def test_leftover_take_over_flag_has_no_further_effect(nodes, caplog):
     await nodes.master("s2", name="s1")
     await nodes.stop("s1")
     again = await nodes.master("s2", name="s1", take_over=True)
-    await until(lambda: status(again) == "damaged", "it reigns once s2 is its secondary")
+    await until(lambda: status(again) == "damaged", "the master leads once s2 is its secondary")
 
 
 async def test_leftover_accept_loss_flag_does_not_accept_a_new_loss(nodes, tmp_path):
@@ -118,7 +118,7 @@ async def test_leftover_accept_loss_flag_does_not_accept_a_new_loss(nodes, tmp_p
     assert isinstance(refused, Refused)
     assert refused.reason is RefusalReason.DAMAGED
     await nodes.secondary("s1")
-    await until(lambda: status(master) == "ok", "it has its last entry again")
+    await until(lambda: status(master) == "ok", "the last entry is restored")
     assert (await master.stored("three", w=2)).first_id == 3
 
 
@@ -127,7 +127,7 @@ def status(node):
 
 
 async def superseded(node):
-    await until(lambda: status(node) == "superseded", "it hears of another master")
+    await until(lambda: status(node) == "superseded", "the node learns of another master")
 
 
 async def test_master_is_read_only_while_a_required_quorum_is_lost(nodes):
@@ -136,7 +136,7 @@ async def test_master_is_read_only_while_a_required_quorum_is_lost(nodes):
     await master.linked_some(1)
     await master.stored("one", w="majority")
     await nodes.stop("s1")
-    await until(lambda: status(master) == "no-quorum", "it says why")
+    await until(lambda: status(master) == "no-quorum", "the node reports the reason")
     outcome = await master.append("two", w=1)
     assert isinstance(outcome, Refused)
     assert outcome.reason is RefusalReason.NO_QUORUM
@@ -260,7 +260,7 @@ async def test_forced_restore_uses_the_named_node_when_histories_diverge(nodes, 
             await master.send(first)
             await master.acknowledged(first.head)
             await master.send(CommitUpdate(Epoch(1), EntryId(1)))
-            await until(partial(shows_one, nodes.running[name]), "it knows that")
+            await until(partial(shows_one, nodes.running[name]), "the node knows the commit index")
     with pytest.raises(RestoreError, match="different entries under the same id"):
         await restore(nodes.url("s1"), str(tmp_path / "restored"))
     await restore(nodes.url("s1"), str(tmp_path / "restored"), force=True)
@@ -299,15 +299,17 @@ async def back_from_a_backup(nodes, rotten):
 
 
 async def test_master_refuses_appends_until_unrecoverable_loss_is_accepted(nodes):
-    """The secondary has lost entry 6 as well, and holds 7 and 8 behind it."""
+    """The secondary has also lost entry 6, but still has entries 7 and 8."""
     master = await back_from_a_backup(nodes, "6")
-    await until(lambda: status(master) == "damaged", "it says what is missing")
+    await until(lambda: status(master) == "damaged", "the master reports what is missing")
     refused = await master.append("new", w=1)
     assert isinstance(refused, Refused)
     assert "entries up to 8 were committed, this log ends at 5" in refused.detail
     await nodes.stop("s1")
-    await until(lambda: master.node.health().secondaries[0].link == "down", "its link is down")
-    assert isinstance(await master.append("new", w=1), Refused), "the ids were given"
+    await until(lambda: master.node.health().secondaries[0].link == "down", "the link is down")
+    assert isinstance(await master.append("new", w=1), Refused), (
+        "the lost ids were already assigned"
+    )
     await nodes.secondary("s1")
     await nodes.stop("master")
     master = await nodes.master("s1", accept_loss=True)
@@ -332,4 +334,4 @@ async def test_restore_drops_entries_hidden_by_damage_only_when_forced(nodes, tm
         await restore(nodes.url("s1"), target)
     assert (await restore(nodes.url("s1"), target, force=True)).last_id == 5
     master = await nodes.master("s1", "s2", name="restored", accept_loss=True)
-    assert (await master.stored("new", w=3)).first_id == 9, "each mended the other one"
+    assert (await master.stored("new", w=3)).first_id == 9, "each node repaired the other"

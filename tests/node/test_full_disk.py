@@ -50,7 +50,7 @@ async def test_secondary_with_a_full_disk_catches_up_once_there_is_space(nodes):
     await master.stored("one")
     disk.is_full = True
     waiting = asyncio.ensure_future(master.stored("two"))
-    await until(lambda: master.node.health().last_id == 2, "the master has it")
+    await until(lambda: master.node.health().last_id == 2, "the master has the entry")
     assert await s1.ids() == [1]
     disk.is_full = False
     assert (await waiting).acks == 2
@@ -65,7 +65,7 @@ async def test_secondary_retries_storing_an_epoch_while_its_disk_is_full(nodes):
     await nodes.stop("master")
     disk.refuses = ("node.json",)
     master = await nodes.master("s1")
-    await until(lambda: disk.refused >= 2, "it is tried again")
+    await until(lambda: disk.refused >= 2, "the write is retried")
     assert await s1.ids() == [1]
     assert not s1.node.fatal.is_set()
     assert not any("new" in path.name for path in s1.directory.iterdir())

@@ -24,7 +24,7 @@ def _soon(monkeypatch):
 
 async def says_so(node):
     """Wait until health and readiness report the hung disk."""
-    await until(lambda: node.node.health().status == "disk-hangs", "the disk is named")
+    await until(lambda: node.node.health().status == "disk-hangs", "the hung disk is reported")
     [reason] = node.node.readiness()
     assert reason.startswith("the disk has not responded for ")
 
@@ -76,7 +76,7 @@ async def test_secondary_with_a_hung_disk_does_not_block_appends_with_w_1(nodes,
     finally:
         disk.hangs_at = ""
     await s1.ready()
-    await until(lambda: s1.node.head.last_id == 2, "it has both")
+    await until(lambda: s1.node.head.last_id == 2, "the secondary has both entries")
 
 
 async def test_node_with_a_hung_disk_stops_and_answers_waiting_appends(nodes):
@@ -86,14 +86,14 @@ async def test_node_with_a_hung_disk_stops_and_answers_waiting_appends(nodes):
     disk.hangs_at = "sync"
     try:
         waiting = asyncio.ensure_future(master.append("two", w=1))
-        await until(lambda: disk.is_hanging, "it is on its way")
+        await until(lambda: disk.is_hanging, "the append is in progress")
         master.node.request_stop()
         in_doubt = Pending(EntryId(2), EntryId(2), 1, (), in_doubt_reason=InDoubtReason.DISK_HANGS)
         assert await asyncio.wait_for(waiting, 5) == in_doubt
         await asyncio.wait_for(nodes.stop("master"), 5)
     finally:
         disk.hangs_at = ""
-    await until(lambda: not has_writer(), "the directory is given back with the disk")
+    await until(lambda: not has_writer(), "the directory is released once the disk responds")
 
 
 def test_file_descriptor_exhaustion_and_recovery_are_each_logged_once(caplog):

@@ -62,10 +62,10 @@ async def refused(master):
     for _ in range(1000):
         outcome = await master.append("must not be stored", w=1, timeout_s=0)
         if isinstance(outcome, Refused):
-            assert master.node.readiness(), "it says so"
+            assert master.node.readiness(), "the reason is reported"
             return outcome
         await asyncio.sleep(0.02)
-    raise AssertionError("it goes on taking appends")
+    raise AssertionError("the master still accepts appends")
 
 
 async def assert_all_equal(nodes, expected):
@@ -104,7 +104,7 @@ async def test_emptied_master_refuses_appends_when_secondaries_return_with_anoth
     assert why.reason is RefusalReason.LOG_FOUND_ELSEWHERE
     assert "replog restore" in why.detail
     for name in SECONDARIES:
-        assert await nodes.running[name].read() == lines(5), "something was cut"
+        assert await nodes.running[name].read() == lines(5), "a log was truncated"
 
 
 # --- R8: adoption, epochs -------------------------------------------------------------------
@@ -163,7 +163,7 @@ async def test_a_master_from_an_old_backup_loses_nothing(nodes, tmp_path, caplog
         assert "restart this node so that it compares its log" in why.detail
         await nodes.stop("master")
         master = await nodes.master(*SECONDARIES)
-        await until(lambda: "diverged" in master.link_states(), "it has compared")
+        await until(lambda: "diverged" in master.link_states(), "the master has compared the logs")
         said = [line.getMessage() for line in caplog.records]
         assert any(
             "diverged" in line and nodes.url(name) in line for line in said for name in SECONDARIES
@@ -171,7 +171,7 @@ async def test_a_master_from_an_old_backup_loses_nothing(nodes, tmp_path, caplog
         why = await refused(master)
         assert why.reason is RefusalReason.LOG_FOUND_ELSEWHERE
         assert "replog restore --from" in why.detail
-        assert await nodes.running["s1"].read() == lines(10), "something was cut"
+        assert await nodes.running["s1"].read() == lines(10), "a log was truncated"
     else:
         await assert_all_equal(nodes, lines(10))
         assert (await master.stored("next")).first_id == 11
@@ -220,7 +220,7 @@ async def test_secondary_of_another_log_is_refused_and_left_unchanged(
     shutil.rmtree(theirs)
     shutil.copytree(foreign.directory, theirs)
     await nodes.secondary("s2")
-    await until(lambda: "diverged" in master.link_states(), "the link stops")
+    await until(lambda: "diverged" in master.link_states(), "the link is closed")
     said = [line.getMessage() for line in caplog.records]
     assert any(f"{nodes.url('s2')} holds log" in line for line in said)
     if has_made_its_log:

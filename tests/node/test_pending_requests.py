@@ -18,7 +18,7 @@ from tests.support.waiting import DEADLINE_S
 
 
 class Core:
-    """Answers reads at once, or never."""
+    """A fake core that responds to reads immediately or never."""
 
     def __init__(self, *, answers):
         self.answers = answers
@@ -65,7 +65,7 @@ STORED = Stored(EntryId(1), EntryId(1), 3, 3)
 
 
 class Heard:
-    """Replaces the stepper. `appends` lists the requests of each append event.
+    """Replaces the core driver. `appends` lists the requests of each append event.
 
     Attributes:
         measured: The number of appends in each measurement.
@@ -138,7 +138,7 @@ def test_appends_in_consecutive_loop_iterations_are_batched_up_to_a_limit():
             await asyncio.sleep(0)
             requests.append(_begin(clients))
         assert heard.appends == [requests[:-1]]
-        assert len(requests) > 3, "each turn brought one more"
+        assert len(requests) > 3, "each loop iteration added one append"
         await _handed_over(heard, 2)
         assert heard.appends[1] == requests[-1:]
 

@@ -33,7 +33,7 @@ class Watched:
             MASTER, clock=lambda: self.now, wall_ms=lambda: round(self.now * 1000)
         )
 
-    def look(self, after_s=0.05, *, status="ok", **changed):
+    def sample(self, after_s=0.05, *, status="ok", **changed):
         self.now += after_s
         self.copy = replace(self.copy, **changed)
         health = replace(
@@ -41,22 +41,22 @@ class Watched:
         )
         self.timeline.sample(health)
 
-    def told(self):
+    def new_events(self):
         return [(one.node, one.kind) for one in self.timeline.events_after(0)]
 
 
 def test_lagging_secondary_is_reported_behind_until_it_catches_up():
     node = Watched()
-    node.look()
+    node.sample()
     node.last_id = 12
-    node.look()
-    node.look(LAG_THRESHOLD_S / 2)
-    assert node.told() == [(MASTER, "started"), (ONE, "link-up")]
-    node.look(LAG_THRESHOLD_S)
+    node.sample()
+    node.sample(LAG_THRESHOLD_S / 2)
+    assert node.new_events() == [(MASTER, "started"), (ONE, "link-up")]
+    node.sample(LAG_THRESHOLD_S)
     assert node.timeline.lag_ms(EntryId(0)) == 1500
-    node.look(0.8, last_id=EntryId(7))
-    assert node.told()[2:] == [(ONE, "behind")]
-    node.look(last_id=EntryId(12))
+    node.sample(0.8, last_id=EntryId(7))
+    assert node.new_events()[2:] == [(ONE, "behind")]
+    node.sample(last_id=EntryId(12))
     caught_up = node.timeline.events_after(0)[-1]
     assert (caught_up.kind, caught_up.entries) == ("caught-up", 12)
     assert caught_up.seconds == pytest.approx(2.35)
@@ -66,12 +66,12 @@ def test_lagging_secondary_is_reported_behind_until_it_catches_up():
 def test_each_state_change_produces_one_event():
     node = Watched()
     for link in ("down", "greeting", "proving", "streaming", "proving", "repairing", "streaming"):
-        node.look(link=link)
-        node.look()
-    node.look(delay_s=1.5)
-    node.look(link="down", status="disk-full")
-    node.look(status="stopping")
-    assert node.told() == [
+        node.sample(link=link)
+        node.sample()
+    node.sample(delay_s=1.5)
+    node.sample(link="down", status="disk-full")
+    node.sample(status="stopping")
+    assert node.new_events() == [
         (MASTER, "started"),
         (ONE, "link-up"),
         (ONE, "damage"),
@@ -112,7 +112,7 @@ def test_candidate_records_each_election_once():
 def test_events_are_paged_by_sequence_number_when_the_clock_stands_still():
     node = Watched()
     for number in range(1, EVENTS_MAX + 50):
-        node.look(0.0, delay_s=float(number))
+        node.sample(0.0, delay_s=float(number))
     events = node.timeline.events_after(0)
     assert len(events) == EVENTS_MAX
     numbers = [event.seq for event in events]
@@ -122,12 +122,12 @@ def test_events_are_paged_by_sequence_number_when_the_clock_stands_still():
 
 def test_metrics_are_per_second_and_only_recent_seconds_are_kept():
     node = Watched()
-    node.look()
+    node.sample()
     node.timeline.record_appends(0.002, 3)
     node.timeline.record_appends(0.04, 1)
     node.timeline.record_fsync(0.001)
     node.timeline.record_replication(ONE, 0.003)
-    node.look(1.0)
+    node.sample(1.0)
     [second] = node.timeline.seconds_after(0)
     assert (second.t, second.appends, second.batches) == (100, 4, 1)
     assert second.append_ms is not None
@@ -136,7 +136,7 @@ def test_metrics_are_per_second_and_only_recent_seconds_are_kept():
     assert second.copy_ms == {ONE: pytest.approx(3, rel=0.11)}
     node.last_id = 7
     for _ in range(HISTORY_SECONDS_MAX + 5):
-        node.look(1.0)
+        node.sample(1.0)
     seconds = node.timeline.seconds_after(0)
     assert len(seconds) == HISTORY_SECONDS_MAX
     assert structs.replace(seconds[-1], t=0) == structs.replace(seconds[-2], t=0)
@@ -148,7 +148,7 @@ def test_each_second_counts_only_its_new_entries():
     node.last_id = 1000
     for last_id in (1000, 1007, 1007, 1010):
         node.last_id = last_id
-        node.look(1.0)
+        node.sample(1.0)
     assert [one.entries for one in node.timeline.seconds_after(0)] == [0, 7, 0, 3]
 
 
@@ -188,7 +188,7 @@ def times_told(looks):
 
 
 def test_event_timestamp_is_stable_when_ticks_are_late():
-    """Between two ticks some milliseconds pass, and a busy node's ticks are later still."""
+    """Real time passes between ticks, and ticks arrive late on a busy node."""
     told = times_told([(100, 10_003), (100, 10_009), (117, 10_180), (300, 12_090), (310, 13_002)])
     assert set(told) == {"1970-01-01T00:00:09.503Z"}
 

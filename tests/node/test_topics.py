@@ -53,7 +53,9 @@ async def test_hung_index_does_not_block_requests_that_do_not_need_it(nodes, han
         late = await append(master, "c", expect=0, timeout_s=0.01)
         assert isinstance(late, Refused)
         assert isinstance(await append(master, "b"), Stored)
-        assert isinstance(await append(master, "a", expect=1), Stored), "it is known"
+        assert isinstance(await append(master, "a", expect=1), Stored), (
+            "the topic's last id is known"
+        )
         assert await master.ids() == [1, 2, 3]
         assert not any(read.done() for read in reads)
     finally:
@@ -99,8 +101,8 @@ async def test_idle_node_builds_its_topic_index_in_the_background(nodes):
     await append(master, "a")
     await nodes.stop("s")
     secondary = await nodes.secondary("s")  # the start finds that the log now has topics
-    await until((secondary.directory / INDEX_FILE_NAME).exists, "it makes its index")
-    await until(lambda: secondary.node.commit_watcher.visible_id == 2, "it shows all")
+    await until((secondary.directory / INDEX_FILE_NAME).exists, "the node builds its index")
+    await until(lambda: secondary.node.commit_watcher.visible_id == 2, "all entries are visible")
     assert await secondary.node.topics.list_topics("", after="", count=9) == [
         Topic("a", 1, EntryId(2))
     ]

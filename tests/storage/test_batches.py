@@ -145,7 +145,7 @@ def in_turns(payload, at, flips, turn_bytes):
     walk = BatchWalker(changed, GENESIS_BOUNDARY, log_id=LOG)
     stop = -1
     while walk.verify_next(turn_bytes):
-        assert walk.stop > stop, "each turn takes a batch at least"
+        assert walk.stop > stop, "each step verifies at least one batch"
         stop = walk.stop
     assert walk.result() == scan(changed)
     assert not walk.verify_next(turn_bytes), "nothing is left to verify"

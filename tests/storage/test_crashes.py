@@ -49,22 +49,22 @@ class Story:
     def write_all(self):
         """Open the log, append the rest of the original, and close it."""
         log = open_log(self.disk)
-        self.told(log)
+        self.record_acknowledged(log)
         if not self.receives:
             for messages in ALL_TEXTS[original().heads.index(log.head) :]:
                 append(log, *messages)
                 log.sync()
-                self.told(log)
+                self.record_acknowledged(log)
                 log.store_commit_mark(EntryId(log.durable.last_id))
         else:
             rest = stream(source(), log.head, size_max=400)
             for at in range(0, len(rest), 3):
                 log.append_batches(rest[at : at + 3])
                 log.sync()
-                self.told(log)
+                self.record_acknowledged(log)
         log.close()
 
-    def told(self, log):
+    def record_acknowledged(self, log):
         assert original().reaches(log.durable, self.acknowledged)
         self.acknowledged = log.durable
 
@@ -103,7 +103,7 @@ def deaths(run, fresh):
                 CRASHES[(seed + call) % len(CRASHES)](disk)
                 yield disk
                 continue
-            assert call > 3, "nothing was tried"
+            assert call > 3, "no crash was injected"
             break
 
 
@@ -134,7 +134,7 @@ def test_crash_during_a_write_loses_nothing_acknowledged(receives):
         if log.damage:
             torn += 1
             log.truncate(log.head)
-        story.told(log)
+        story.record_acknowledged(log)
         log.close()
         story.write_all()
         assert story.acknowledged == original().head

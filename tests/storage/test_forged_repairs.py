@@ -98,7 +98,7 @@ def test_repair_refuses_data_with_different_segment_boundaries():
 
 
 def test_repair_refuses_valid_batches_that_lie_in_the_previous_segments_file():
-    """This happens if someone concatenates two files that both lost their ends."""
+    """This happens if someone concatenates two truncated files."""
     one, other = ORIGINAL.segments[:2]
     batches = [batch for batch in ORIGINAL.batches if batch.path == one]
     moved = next(batch for batch in ORIGINAL.batches if batch.path == other and batch.span.start)

@@ -139,7 +139,7 @@ def test_oversized_batch_is_refused_and_nothing_is_stored(monkeypatch):
     with pytest.raises(LimitError, match="append fewer"):
         append(log, "x" * 500, "x" * 500)
     assert everything(disk) == before
-    append_durably(log, "goes on")
+    append_durably(log, "resumed")
 
 
 # --- durable and committed positions ------------------------------------------------------

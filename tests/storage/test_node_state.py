@@ -128,7 +128,7 @@ def test_commit_mark_writes_only_its_own_blocks_and_does_not_sync(path, marks, m
     assert after[: 2 * BLOCK_BYTES] == before[: 2 * BLOCK_BYTES]
     assert BLOCK_BYTES % 4096 == 0
     path.write_bytes(after[: 2 * BLOCK_BYTES] + bytes(2 * BLOCK_BYTES))
-    assert known(path) == (mark(2), 7), "the durable mark carries the note before it"
+    assert known(path) == (mark(2), 7), "the durable mark includes the previous commit mark"
 
 
 def test_flipped_bit_in_a_slot_is_detected(path, marks):

@@ -205,7 +205,7 @@ def test_cached_file_closes_with_its_log_or_segment_unless_it_is_in_use(tmp_path
     taken, another = files.borrow(segment), files.borrow(segment)
     files.release(segment, taken)
     files.release(segment, another)
-    assert [is_open(taken), is_open(another)] == [True, False], "one is enough"
+    assert [is_open(taken), is_open(another)] == [True, False], "one open file is enough"
     assert files.borrow(segment) is taken
     log.truncate(GENESIS)
     assert is_open(taken)

@@ -123,7 +123,7 @@ def test_stray_copy_of_old_batches_after_the_tail_loses_nothing():
         assert (log.head, log.damage) == (END, ())
         assert files_of(disk) == files_of(disk_with(ORIGINAL.files))
         _, log = opened(changed(files, MARKS, NO_MARKS))
-        assert log.damage, "then nothing is cut that looks complete"
+        assert log.damage, "data that looks complete is not truncated"
 
 
 def test_quarantine_copies_the_remaining_bytes_of_a_shortened_file():

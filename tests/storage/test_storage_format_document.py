@@ -124,7 +124,9 @@ def test_the_verifier_accepts_good_logs_and_prints_their_heads(verify):
             head, last_time = stop.head, stop.time
         expected = f"ok up to entry {head.last_id}, head {head.hash.hex()}\n"
         assert verify(files) == expected, name
-        assert verify(dict(list(files.items())[-1:])) == expected, "it begins where the files do"
+        assert verify(dict(list(files.items())[-1:])) == expected, (
+            "verification starts at the first remaining file"
+        )
 
 
 def test_the_verifier_refuses_every_flipped_bit_and_a_torn_end(verify):

@@ -76,7 +76,7 @@ class Owner:
     """A `LinkOwner` that records every callback."""
 
     def __init__(self):
-        self.told = []
+        self.calls = []
         self.messages = []
         self.links = []
         self.on_message = lambda _: None
@@ -91,7 +91,7 @@ class Owner:
 
     def link_opened(self, link, secondary):
         self.links.append(link)
-        self.told.append("opened")
+        self.calls.append("opened")
         self.opened.set()
 
     def try_handle_message(self, link, message):
@@ -106,10 +106,10 @@ class Owner:
         self.on_message(link)
 
     def handle_invalid_frame(self, link, reason):
-        self.told.append("bad")
+        self.calls.append("bad")
 
     def link_closed(self, link, reason):
-        self.told.append(f"closed: {reason}")
+        self.calls.append(f"closed: {reason}")
 
     def dial_failed(self, secondary, reason):
-        self.told.append(f"failed: {reason}")
+        self.calls.append(f"failed: {reason}")

@@ -284,4 +284,4 @@ async def test_corrupt_stream_yields_only_a_prefix_of_the_sent_messages(side):
         assert told == expected[: len(told)], f"bit {place % 8} of byte {place}"
         harmless += len(told) == len(said)
     payload = sum(len(each.payload) for each in said if isinstance(each, Batches))
-    assert harmless <= payload, "any fault outside a payload ends it"
+    assert harmless <= payload, "any corruption outside a payload stops decoding"

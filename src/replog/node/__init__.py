@@ -12,7 +12,7 @@ reads, topics        serve entries and topics to readers
 search               serves reads that filter by author or text
 retention            trims the log periodically
 host_monitor         detects a hung disk and the open-file limit
-status               the models of health responses and receipts
+status               the models of health, acknowledgement and event responses
 timeline             recent events and latencies
 entry_trace          debug logging for each entry
 restore_from_peers   rebuilds a data directory from other nodes

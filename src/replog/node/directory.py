@@ -42,8 +42,9 @@ class DataDirectory:
     Attributes:
         state: the contents of node.json. It is replaced atomically, so any thread may read it.
         role: the role that the node was started with.
-        given: the one-time flags (--take-over, --accept-loss) passed at this start.
-        left_in_place: the flags that an earlier start already applied, which have no effect now.
+        passed_flags: the one-time flags (--take-over, --accept-loss) passed at this start.
+        already_applied_flags: the flags that an earlier start already applied, which have no effect
+            now.
         urls: this node's client URL and peer URL; None if the caller does not need them.
     """
 
@@ -103,9 +104,9 @@ class DataDirectory:
         return structs.replace(members, nodes=tuple(nodes))
 
     def store_epoch(self, effect: StoreEpoch) -> None:
-        """Store an epoch. Storing one of this node's own marks the one-time flags as applied.
+        """Store an epoch and its vote. If this node leads it, mark the one-time flags as applied.
 
-        Raises: as `store`.
+        Raises: as `update_state`.
         """
         is_own = node_id_from_owner(effect.owner) == self.state.node_id
         self.update_state(
@@ -117,9 +118,11 @@ class DataDirectory:
         )
 
     def store_tail_loss(self, effect: StoreTailLoss, *, is_newest: bool = True) -> None:
-        """Store whether the log may have lost its tail, unless a newer update overtook this one.
+        """Record in node.json whether the log may have lost its tail.
 
-        Raises: as `store`.
+        If `is_newest` is false, a later update has replaced this one, so that flag is not changed.
+
+        Raises: as `update_state`.
         """
         self.update_state(
             role="master" if effect.is_resolved and self.role is Role.MASTER else None,
@@ -143,8 +146,8 @@ class DataDirectory:
     ) -> None:
         """Update node.json durably. An argument that is None leaves its field unchanged.
 
-        Without failover, a node that accepts another master's epoch no longer has a tail loss to
-        settle (R8). With failover, the loss stands until that master has sent all entries.
+        Without failover, accepting another master's epoch clears the flag for a lost tail (R8).
+        With failover, the flag stays set until that master has sent all entries.
 
         Raises: as `store_node_state`.
         """
@@ -178,12 +181,12 @@ class DataDirectory:
             self.state = new_state
 
     def store_membership_number(self) -> None:
-        """Store the number of the log's durable membership, in case the log loses its tail.
+        """Copy the latest membership number to node.json, where it survives a lost log tail.
 
         If no tail is lost and the stored number is higher, that membership was uncommitted and has
         been truncated, so the number is lowered.
 
-        Raises: as `store`.
+        Raises: as `update_state`.
         """
         members, state = self.log.members, self.state
         if members is None or members.number == state.list_number:
@@ -194,7 +197,7 @@ class DataDirectory:
     def trim(self, first_id: EntryId) -> None:
         """Delete the segments before the one that holds `first_id`, and record that as a trim.
 
-        Raises: as `store` and `Log.trim`.
+        Raises: as `update_state` and `Log.trim`.
         """
         start = self.log.trim_boundary(first_id)
         if start is not None and start.last_id:
@@ -223,7 +226,7 @@ class DataDirectory:
 
 
 def _replace_scheme(url: str, old_url: str, new_url: str) -> str:
-    """Return `url` with the scheme of `now`, if it has that of `before`."""
+    """Change the scheme of `url` to that of `new_url`, if it equals the scheme of `old_url`."""
     scheme, _, rest = url.partition("://")
     return f"{new_url.partition('://')[0]}://{rest}" if old_url.startswith(f"{scheme}://") else url
 
@@ -303,8 +306,9 @@ def _state_after_open(
     Otherwise, after a repair and a restart, the log would look intact although an unreachable node
     may still have more of the lost entries.
     """
-    # Lost marks are not corruption, but they leave the expected end of the log unknown. A corrupt
-    # range followed by intact batches is bounded by their hashes, so it hides no further entries.
+    # A lost marks file is not corruption, but it leaves the expected end of the log unknown. A
+    # corrupt range followed by intact batches is bounded by their hashes, so it hides no further
+    # entries.
     may_have_lost_tail = any(damage.last_id is None for damage in log.damage) or bool(log.warnings)
     is_unsettled = (may_have_lost_tail or state.is_loss_unsettled) and not accept_loss
     may_lead = role is Role.MASTER or has_failover
@@ -393,5 +397,5 @@ def _load_or_create_state(
 
 
 def new_node_id() -> NodeId:
-    """Return an id that no other data directory has: a wiped disk is a new node."""
+    """Return a random node id for a new data directory, so a wiped disk counts as a new node."""
     return NodeId(secrets.token_hex(8))

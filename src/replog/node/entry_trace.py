@@ -33,11 +33,11 @@ from replog.core.types import EntryId, Head
 _entry_log = logging.getLogger("replog.entry")
 
 PER_ENTRY_LINES_MAX = 1000
-"""A longer range, as during catch-up, is logged as one line with its first and last id."""
+"""A range of more entries than this is logged as one line, instead of one line per entry."""
 
 
 class EntryTrace:
-    """Writes the steps of entries to the logger `replog.entry`."""
+    """Logs each step of an entry (written, sent, committed and so on) to `replog.entry`."""
 
     def __init__(
         self, last_id: EntryId, *, visible_id: EntryId, link_name: Callable[[LinkId], str]
@@ -121,10 +121,10 @@ class EntryTrace:
 def _log_step(
     step: str, previous_id: EntryId, last_id: EntryId, *, suffix: str = "", sender: str = ""
 ) -> EntryId:
-    """Log `step` for each entry after `before` up to `last`, and return the higher id.
+    """Log `step` for each entry after `previous_id` up to `last_id`, and return the higher id.
 
     Args:
-        more: text added to the message after the step, but not to the record's `step` field.
+        suffix: text added to the message after the step, but not to the record's `step` field.
         sender: the node whose message caused the step; it becomes the record's `sender` field.
     """
     fields = {"step": step, "sender": sender} if sender else {"step": step}

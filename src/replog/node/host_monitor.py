@@ -14,14 +14,14 @@ from replog.node.status import DISK_HANGS, OUT_OF_FILES, HostProblem
 _log = logging.getLogger("replog.node")
 
 DISK_HANG_THRESHOLD_S: Final = 5.0
-"""A normal fsync takes milliseconds, or up to a few seconds on a busy hard disk."""
+"""A disk job that runs this long counts as hung. Even a busy hard disk fsyncs faster."""
 
 
 class HostMonitor:
     """Checks the host periodically, and logs when a problem starts or ends.
 
     Attributes:
-        trouble: the problem found by the last check; None if there was none.
+        problem: the problem found by the last check; None if there was none.
     """
 
     def __init__(self, disk_busy_s: Callable[[], float]) -> None:

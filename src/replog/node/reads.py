@@ -31,7 +31,7 @@ class CommitWatcher:
     """Tracks the highest visible id, and notifies listeners when it changes.
 
     Attributes:
-        shown_id: the highest id that readers of this node can see. It decreases only while
+        visible_id: the highest id that readers of this node can see. It decreases only while
             corruption hides entries that were visible (R13).
     """
 
@@ -46,7 +46,7 @@ class CommitWatcher:
             listener()
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` after each change of `shown_id`. It must be fast: appends wait for it."""
+        """Call `listener` after each change of `visible_id`. It must not block."""
         self._listeners.add(listener)
 
     def unsubscribe(self, listener: Callable[[], None]) -> None:
@@ -70,7 +70,7 @@ class AsyncLogReader:
         self._slow_until = 0.0
 
     def try_read_page(self, first: EntryId, last: EntryId) -> Page | None:
-        """Return the entries `first` to `last` and their end hash, or None to use `read`."""
+        """Read a small page on the event loop, or return None if the caller must use `read`."""
         started = time.monotonic()
         if last - first >= SMALL_PAGE_ENTRIES or started < self._slow_until:
             return None

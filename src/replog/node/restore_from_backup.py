@@ -26,10 +26,11 @@ from replog.storage.node_state import StoredNodeState, store_node_state
 
 @dataclass(frozen=True, slots=True)
 class RestoredLog:
-    """The restored log.
+    """The id and the entry range of a log that was restored from a backup.
 
     Attributes:
-        left_out: the ids up to the restore point that were omitted because their batch crosses it.
+        omitted_ids: the ids up to the restore point that were omitted because their batch crosses
+            it.
     """
 
     log_id: LogId
@@ -51,7 +52,7 @@ def restore_backup(
     """Fill an empty data directory with the entries of a backup, up to `point`.
 
     Args:
-        old_id, end: the id and the verified end of the log in the backup.
+        old_log_id, end: the id and the verified end of the log in the backup.
 
     Raises:
         ReplogError: the restore failed, and no node can start on the directory.

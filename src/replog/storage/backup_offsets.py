@@ -30,7 +30,7 @@ class ConsumerOffset(msgspec.Struct, frozen=True):
 
 
 class OffsetSnapshot(msgspec.Struct, frozen=True):
-    """Every consumer of a log.
+    """The offsets of all consumers of a log at the time of a backup.
 
     Attributes:
         head: the chain hash at the end of the backup. The snapshot applies only to that end.

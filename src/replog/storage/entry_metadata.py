@@ -1,7 +1,7 @@
 """Add the metadata in a batch trailer to entry lines: topic, time, author and salt.
 
-PURE. With the fields in `LEAF`, a line is a Merkle tree leaf, whose format must never change. See
-docs/internals/storage-format.md.
+PURE. With the fields in `MERKLE_LEAF_FIELDS`, a line is a Merkle tree leaf, whose format must never
+change. See docs/internals/storage-format.md.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class MetadataFields(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def has_origin(self) -> bool:
-        """Whether any field is wanted that `Origin` holds."""
+        """Whether the time, the author or the salt is selected, which `BatchOrigin` holds."""
         return self.time or self.by or self.salt
 
 
@@ -45,7 +45,7 @@ TOPIC_ONLY = MetadataFields(topic=True)
 def entry_lines_with_metadata(
     payload: bytes, batch: BatchSpan, fields: MetadataFields
 ) -> list[bytes]:
-    """Return the entries of `batch` with the `wanted` metadata, as lines without newlines."""
+    """Return the entries of `batch` with the `fields` metadata, as lines without newlines."""
     lines = payload[batch.entries_start : batch.entries_stop].split(ENTRY_END)
     del lines[-1]
     if fields.json:
@@ -71,13 +71,13 @@ def topic_field(name: str) -> bytes:
 
 
 class EntryMetadata:
-    """The fields that follow the topic in the entries of one batch: time, author and salt."""
+    """Appends the time, author and salt fields to the entry lines of one batch."""
 
     def __init__(self, origin: BatchOrigin, fields: MetadataFields) -> None:
         self._common_fields = b',"time":"%b"' % origin.time.encode() if fields.time else b""
         """The fields that are the same in every entry."""
         self._authors = origin.authors if fields.by else ()
-        """Empty unless the entries have different authors."""
+        """The author of each run of entries; empty if all entries have the same author."""
         if len(self._authors) == 1 and self._authors[0][0] == origin.first:
             self._common_fields += _encode_author_field(self._authors[0][1])
             self._authors = ()

@@ -96,10 +96,10 @@ HEADER_PREFIX = b'{"segment":{'
 ENTRY_PREFIX = b'{"id":'
 TRAILER_PREFIX = b'{"batch":{'
 TOPICS_PREFIX = b',"topics":{'
-"""Occurs only in trailers, because a quotation mark in a message or a key is escaped."""
+"""Start of a trailer's "topics" field. Quotes are escaped in messages, so it cannot occur there."""
 
 ENTRY_END = b"}\n"
-"""Occurs only at the end of a line, because a newline in a message is escaped."""
+"""The last bytes of an entry line. Newlines are escaped in messages, so they cannot occur there."""
 
 LINE_END = b'"}}\n'
 HASH_AND_END_BYTES = 64 + len(LINE_END)
@@ -134,7 +134,8 @@ PLAIN_TRAILER = re.compile(
 """Fast path for the usual trailer, whose optional fields are salt, authors, keys, topics and seal.
 
 The date and the hashes are matched with `.`, which is five times faster than an exact pattern, so
-the caller must still check them. `plain_keys_and_topics` parses the group with keys and topics.
+the caller must still check them. `parse_plain_keys_and_topics` parses the group with keys and
+topics.
 """
 
 _TRAILER_START = re.compile(
@@ -218,7 +219,7 @@ class Header(msgspec.Struct, frozen=True, gc=False):
 
     Attributes:
         prev: the hash of the last batch before the segment, in hex.
-        unknown_musts: fields under "must" that this version does not understand.
+        unknown_required_fields: fields under "must" that this version does not understand.
         members: the latest membership before the segment.
         topics_from: the id of the log's first entry with a topic, or 0 if none is known.
     """
@@ -250,9 +251,7 @@ class Trailer(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def topics(self) -> Topics:
-        """The topics of the entries. Parsed on each access, because verification does not need
-        them.
-        """
+        """The topics of the entries. They are parsed on each access and are not cached."""
         return parse_topics(self.encoded_topics, self.first_id, self.last_id)
 
 
@@ -430,7 +429,7 @@ def parse_trailer(line: bytes) -> Trailer:
 
 
 def without_keys_and_topics(line: bytes) -> bytes:
-    """Shorten a usual trailer line for a caller that needs only its fixed fields and its seal."""
+    """Remove the keys and topics from a trailer line, so that parsing the rest is fast."""
     plain = PLAIN_TRAILER.fullmatch(line)
     start, stop = (-1, -1) if plain is None else plain.span(_TRAILER_GROUP_KEYS_AND_TOPICS)
     return line if start == -1 else line[: start - 1] + line[stop:]
@@ -509,7 +508,7 @@ def parse_topics(encoded: bytes, first: int, last: int) -> Topics:
 
 
 def parse_origin(line: bytes) -> BatchOrigin:
-    """Parse the `Origin` of a trailer line. If the author or the salt is invalid, omit both."""
+    """Parse the `BatchOrigin` of a trailer line. An invalid author or salt omits both."""
     try:
         return _decode_origin(line)["batch"]
     except msgspec.ValidationError:
@@ -534,7 +533,7 @@ def parse_header(line: bytes) -> Header:
     """Parse the first line of a segment, including its newline.
 
     An unknown format version is not an error here, because it may be the result of corruption. The
-    caller checks the batch's hash first, and then calls `refuse_unknown`.
+    caller checks the batch's hash first, and then calls `reject_newer_format`.
 
     Raises:
         LineError: the line is not a valid header.
@@ -557,10 +556,10 @@ def parse_header(line: bytes) -> Header:
 
 
 def membership_after(line: Header | Trailer, previous: Members | None) -> Members | None:
-    """Return the membership in effect after `line`, given the one `known` before it.
+    """Return the membership in effect after `line`, given the one `previous` before it.
 
     Raises:
-        LineError: the membership in the line cannot follow `known`.
+        LineError: the membership in the line cannot follow `previous`.
     """
     if isinstance(line, Header):
         if previous not in (None, line.members):

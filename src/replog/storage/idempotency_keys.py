@@ -30,7 +30,7 @@ from replog.storage.segments import Segment
 
 _WINDOW_BYTES = 1024 * 1024
 _KEYS_PREFIX = b',"keys":{'
-"""Occurs only in trailers, because a quotation mark in a message is escaped."""
+"""Start of a trailer's "keys" field. Quotes are escaped in messages, so it cannot occur there."""
 _PLAIN_KEYS = re.compile(rb'\{(?:"[1-9][0-9]{0,17}":"[ !#-\[\]-~]+",?)+\}')
 """Matches printable ASCII keys, so that they can be decoded without parsing the whole trailer.
 
@@ -77,7 +77,7 @@ class StoredKeys:
         self._large_batches = SizedCache[bytes, BatchKeysLookup](
             CACHE_BYTES_MAX, BatchKeysLookup.memory_bytes
         )
-        """Keyed by the hash of the batch, so a truncation cannot make a value stale."""
+        """The parsed keys of large batches by batch hash, which a truncation cannot make stale."""
 
     def between(self, first_id: EntryId, last_id: EntryId) -> tuple[tuple[EntryId, str], ...]:
         """Return the id and key of each keyed entry from `first_id` to `last_id`, in id order.
@@ -224,7 +224,9 @@ def match_stored_keys(
     batch_keys: Callable[[EntryId], BatchKeysLookup],
     is_stored: Callable[[EntryId], bool],
 ) -> tuple[tuple[EntryId, ...], bool]:
-    """Implement `StoredKeys.confirm` independently of how the log is stored.
+    """Return the stored id of each key of an append, and whether the append is an exact retry.
+
+    This is the logic of `StoredKeys.confirm`, independent of how the log is stored.
 
     Args:
         batch_keys: returns the keys of the batch that contains the given entry.

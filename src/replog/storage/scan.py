@@ -87,8 +87,8 @@ def quick_check(
 ) -> ValidRun | None:
     """Check only the header and the last batch of a sealed segment.
 
-    Returns None if they do not fit after `before`; a full `scan` then finds the fault. The last
-    batch's hash is verified, because its trailer is trusted until the segment is first read.
+    Returns None if they do not fit after `before`; a full `scan_file` then finds the fault. The
+    last batch's hash is verified, because its trailer is trusted until the segment is first read.
     """
     try:
         header = read_header(file)
@@ -323,7 +323,7 @@ def _next_valid_boundary(
 
 
 def _batch_start(payload: bytes, trailer: Trailer, trailer_offset: int) -> int | None:
-    """Return the start offset of the batch whose trailer is at `at`, or None if it is not found.
+    """Return the start offset of the batch with this trailer, or None if it is not found.
 
     This ignores the segment header, because the caller has already tried the file's first batch.
     """

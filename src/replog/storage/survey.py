@@ -33,7 +33,7 @@ class Gap:
     """A damaged range and the valid data that follows it.
 
     Attributes:
-        stop: the next valid run, or None if the damage reaches the end of the log.
+        next_run: the next valid run, or None if the damage reaches the end of the log.
     """
 
     damage: Damage
@@ -45,7 +45,7 @@ class Tail:
     """The bytes after the last valid batch in the last file, or an empty last file.
 
     Attributes:
-        follows: whether the tail starts exactly where the last valid run ends.
+        is_contiguous: whether the tail starts exactly where the last valid run ends.
     """
 
     file: SegmentFile
@@ -63,14 +63,14 @@ class LogSurvey:
     """The valid data, gaps and tail found in the segment files.
 
     Attributes:
-        beginning: the boundary at the log start; see `Log.missing`.
+        log_start: the boundary at the log start; see `Log.missing_range`.
         runs: all valid runs, in order.
         segments: the intact part of the log, from the log start to the first gap.
         end: the end of the intact part.
         gaps: the damaged ranges between valid runs, in id order.
-        end_of_last: the end of the last valid run. It equals `end` if there are no gaps.
-        tail: any bytes after `end_of_last` in the last file.
-        next_name, next_offset: the file and offset where the batch after `end_of_last` belongs.
+        last_valid_end: the end of the last valid run. It equals `end` if there are no gaps.
+        tail: any bytes after `last_valid_end` in the last file.
+        next_name, next_offset: the file and offset where the batch after `last_valid_end` belongs.
     """
 
     files: tuple[SegmentFile, ...]
@@ -86,7 +86,7 @@ class LogSurvey:
 
     @property
     def last_valid_mark(self) -> DurableMark:
-        """`end_of_last` as a mark, which also identifies its segment."""
+        """The end of the last valid run as a `DurableMark`, which also identifies its segment."""
         if not self.runs:
             return NO_MARK
         end = self.last_valid_end

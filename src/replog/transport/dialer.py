@@ -1,6 +1,6 @@
 """Keep an outgoing link to a peer open, reconnecting with exponential backoff.
 
-One task per peer runs `Dialler.run`. It never gives up, so a peer that returns always catches up.
+One task per peer runs `Dialer.run`. It retries forever, so a peer that returns always catches up.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from replog.transport.link import Link, LinkOwner
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 CONNECT_TIMEOUT_S: Final = 2.0
-"""Connect timeout. It allows one SYN retransmission, and does not exceed the longest backoff."""
+"""Timeout of one connection attempt. It is long enough for one SYN retransmission."""
 
 BACKOFF_MIN_S: Final = 0.1
 BACKOFF_MAX_S: Final = 2.0
@@ -51,7 +51,7 @@ async def dial(
     """Connect to the HTTP port of the node at `url`, and upgrade the connection to a link.
 
     Args:
-        names: a resolver to reuse across attempts for the same host.
+        resolver: a resolver to reuse across attempts for the same host.
         token: the access token to send, if any.
 
     Raises:
@@ -102,7 +102,7 @@ class Dialer:
         self._owner = owner
         self._token = token
         self._resolver = HostResolver()
-        self._random = random.Random()  # noqa: S311 - jitter, no secret
+        self._random = random.Random()  # noqa: S311 - only used for jitter
 
     async def run(self) -> None:
         """Run until cancelled."""

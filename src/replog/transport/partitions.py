@@ -16,7 +16,7 @@ _connections: WeakKeyDictionary[Connection, str] = WeakKeyDictionary()
 
 
 def set_partitioned(urls: Iterable[str]) -> None:
-    """Partition this node from the nodes at `urls`, and heal all other partitions."""
+    """Simulate a network partition from the nodes at `urls`, and end all other partitions."""
     new_urls = set(urls)
     for connection, url in list(_connections.items()):
         if url in new_urls:
