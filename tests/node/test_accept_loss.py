@@ -28,7 +28,7 @@ def write_three_batches(path):
     return segment.read_bytes()
 
 
-def flip(path, word):
+def flip_bit(path, word):
     (segment,) = (path / "segments").iterdir()
     data = segment.read_bytes()
     assert data.count(word) == 1
@@ -40,7 +40,7 @@ def flip(path, word):
 )
 def test_accepted_loss_quarantines_damaged_bytes_and_appends_resume(tmp_path, rotted, last_good):
     before = write_three_batches(tmp_path)
-    flip(tmp_path, rotted)
+    flip_bit(tmp_path, rotted)
     directory = opened(tmp_path)
     assert directory.log.damage, "nothing is discarded without --accept-loss"
     directory.close()
@@ -63,7 +63,7 @@ def test_accepted_loss_quarantines_damaged_bytes_and_appends_resume(tmp_path, ro
 
 def test_secondary_ignores_accept_loss(tmp_path):
     write_three_batches(tmp_path)
-    flip(tmp_path, b'"one"')
+    flip_bit(tmp_path, b'"one"')
     directory = opened(tmp_path, role=Role.SECONDARY, accept_loss=True)
     assert directory.log.damage
     directory.close()
@@ -81,7 +81,7 @@ def test_accept_loss_leaves_an_intact_log_unchanged(tmp_path):
 # --- an unsettled loss survives restarts ------------------------------------------------
 
 
-def damaged_then_mended(path, entry=b"three"):
+def corrupt_then_repair(path, entry=b"three"):
     """Corrupt an entry, open the log, then restore the entry as a repair would."""
     whole = write_three_batches(path)
     (segment,) = (path / "segments").iterdir()
@@ -93,7 +93,7 @@ def damaged_then_mended(path, entry=b"three"):
 
 
 def test_unsettled_loss_persists_after_the_log_verifies_again(tmp_path):
-    damaged_then_mended(tmp_path)
+    corrupt_then_repair(tmp_path)
     directory = opened(tmp_path)
     assert not directory.log.damage
     assert directory.state.is_loss_unsettled
@@ -108,14 +108,14 @@ def test_unsettled_loss_persists_after_the_log_verifies_again(tmp_path):
 
 def test_damage_before_intact_entries_leaves_no_unsettled_loss(tmp_path):
     """The hash chain identifies the entry and the tail is intact, so no peer must be asked."""
-    damaged_then_mended(tmp_path, b"two")
+    corrupt_then_repair(tmp_path, b"two")
     directory = opened(tmp_path)
     assert not directory.state.is_loss_unsettled
     directory.close()
 
 
 def test_unsettled_loss_is_cleared_by_following_another_master(tmp_path):
-    damaged_then_mended(tmp_path)
+    corrupt_then_repair(tmp_path)
     directory = opened(tmp_path)
     own = directory.state.node_id
     directory.update_state(epoch=Epoch(2), epoch_owner=NodeId(f"{own}/again"))
@@ -126,7 +126,7 @@ def test_unsettled_loss_is_cleared_by_following_another_master(tmp_path):
 
 
 def test_accepted_loss_is_settled(tmp_path):
-    damaged_then_mended(tmp_path)
+    corrupt_then_repair(tmp_path)
     directory = opened(tmp_path, accept_loss=True)
     assert not directory.state.is_loss_unsettled
     directory.close()
@@ -137,7 +137,7 @@ def test_accepted_loss_is_settled(tmp_path):
 
 @pytest.mark.parametrize("is_cut", [True, False])
 def test_lost_marks_leave_the_end_of_the_log_unsettled(tmp_path, *, is_cut):
-    damaged_then_mended(tmp_path)
+    corrupt_then_repair(tmp_path)
     settled = opened(tmp_path)
     settled.update_state(is_loss_unsettled=False)
     settled.close()
@@ -155,7 +155,7 @@ def test_lost_marks_leave_the_end_of_the_log_unsettled(tmp_path, *, is_cut):
 
 def test_lost_marks_stay_unsettled_after_a_failed_start(tmp_path):
     """The failed start created new marks but had no space to record the loss."""
-    damaged_then_mended(tmp_path)
+    corrupt_then_repair(tmp_path)
     settled = opened(tmp_path)
     settled.update_state(is_loss_unsettled=False)
     settled.close()

@@ -14,23 +14,23 @@ LONG = "x" * 700_000
 
 
 @pytest.fixture
-def rests_s(monkeypatch):
+def fragment_delays_s(monkeypatch):
     """The delay before each fragment of each long frame, in seconds."""
-    noted = []
+    delays = []
     send = Connection.send
 
-    async def noting(self, frame, *, fragment_delay_s=0.0):
+    async def recording(self, frame, *, fragment_delay_s=0.0):
         if len(frame) > len(LONG):
-            noted.append(fragment_delay_s)
+            delays.append(fragment_delay_s)
         await send(self, frame, fragment_delay_s=fragment_delay_s)
 
-    monkeypatch.setattr(Connection, "send", noting)
-    return noted
+    monkeypatch.setattr(Connection, "send", recording)
+    return delays
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
 async def test_catch_up_is_throttled_only_while_appends_arrive(
-    nodes, rests_s, monkeypatch, *, is_busy
+    nodes, fragment_delays_s, monkeypatch, *, is_busy
 ):
     await nodes.secondary("s1")
     await nodes.secondary("s2")
@@ -39,8 +39,8 @@ async def test_catch_up_is_throttled_only_while_appends_arrive(
     await nodes.stop("s2")
     for number in range(4):
         await master.stored(f"{number} {LONG}", w=2)
-    assert set(rests_s) <= {0.0}, "s1 keeps up"
-    rests_s.clear()
+    assert set(fragment_delays_s) <= {0.0}, "s1 keeps up"
+    fragment_delays_s.clear()
     if is_busy:  # Keep appends active, even on a slow machine.
         monkeypatch.setattr("replog.node.executor.APPENDS_ACTIVE_WINDOW_S", DEADLINE_S)
     else:  # The restarted master has seen no appends.
@@ -48,32 +48,32 @@ async def test_catch_up_is_throttled_only_while_appends_arrive(
         master = await nodes.master("s1", "s2")
     s2 = await nodes.secondary("s2")
 
-    def is_level():
+    def is_caught_up():
         return s2.segments() == master.segments()
 
     if is_busy:
-        while not is_level():
+        while not is_caught_up():
             await master.stored("short", w=2)
-        assert THROTTLE_DELAY_S in rests_s
+        assert THROTTLE_DELAY_S in fragment_delays_s
     else:
-        await until(is_level, "the secondary has caught up")
-        assert rests_s == [0.0] * len(rests_s) != []
+        await until(is_caught_up, "the secondary has caught up")
+        assert fragment_delays_s == [0.0] * len(fragment_delays_s) != []
 
 
-async def test_catch_up_is_not_throttled_when_an_append_waits_for_it(nodes, rests_s):
+async def test_catch_up_is_not_throttled_when_an_append_waits_for_it(nodes, fragment_delays_s):
     await nodes.secondary("s1")
     master = await nodes.master("s1")
     await master.linked()
     await nodes.stop("s1")
     for number in range(4):
         await master.stored(f"{number} {LONG}", w=1)
-    rests_s.clear()
+    fragment_delays_s.clear()
     everywhere = asyncio.ensure_future(master.stored("everywhere", w=2))
     await nodes.secondary("s1")
     while not everywhere.done():
         await master.stored("here", w=1)
     await everywhere
-    assert len(rests_s) > 2
-    assert rests_s[1:] == [0.0] * len(rests_s[1:]), (
+    assert len(fragment_delays_s) > 2
+    assert fragment_delays_s[1:] == [0.0] * len(fragment_delays_s[1:]), (
         "the first frame is sent before the waiting append is noticed"
     )

@@ -18,7 +18,7 @@ from tests.support.fake_master import FakeMaster
 from tests.support.nodes import Nodes, until
 
 
-def rot(node, at):
+def flip_bit(node, at):
     """Flip a bit in a node's only segment."""
     [path] = (node.directory / "segments").iterdir()
     with path.open("r+b") as file:
@@ -28,21 +28,21 @@ def rot(node, at):
         file.write(bytes([byte ^ 1]))
 
 
-def place_of(node, text):
+def offset_of(node, text):
     [content] = node.segments().values()
     at = content.find(text)
     assert at > 0
     return at
 
 
-async def three(nodes):
+async def start_three_nodes(nodes):
     s1, s2 = await nodes.secondary("s1"), await nodes.secondary("s2")
     master = await nodes.master("s1", "s2")
     await master.linked()
     return master, s1, s2
 
 
-async def all_equal(*nodes):
+async def wait_until_identical(*nodes):
     """Wait until no node has damage and all logs are identical."""
 
     def are_equal():
@@ -59,26 +59,26 @@ async def appended(master, *texts):
 
 async def test_corrupt_trailer_on_the_master_does_not_truncate_a_secondary(nodes):
     """The master must not report a batch as missing because its own trailer is corrupt (R3)."""
-    master, s1, s2 = await three(nodes)
+    master, s1, s2 = await start_three_nodes(nodes)
     await appended(master, "one", "two")
     await nodes.stop("s2")
     for text in ("three", "four"):
         await master.stored(text, w=2)
     content = next(iter(master.segments().values()))
-    rot(master, content.find(b'"}}\n', content.find(b'"message":"two"')) - 3)
+    flip_bit(master, content.find(b'"}}\n', content.find(b'"message":"two"')) - 3)
     s2 = await nodes.secondary("s2")
-    await all_equal(master, s1, s2)
+    await wait_until_identical(master, s1, s2)
     assert not (s2.directory / "quarantine").exists(), "nothing was truncated"
     await appended(master, "five")
-    await all_equal(master, s1, s2)
+    await wait_until_identical(master, s1, s2)
 
 
 def test_master_verifies_and_repairs_a_batch_that_a_secondary_rejects(tmp_path, caplog):
     """Otherwise the master would resend the corrupt batch until the next scrub (R5, R13)."""
 
-    async def story():
+    async def scenario():
         async with Nodes(tmp_path) as nodes:
-            master, s1, s2 = await three(nodes)
+            master, s1, s2 = await start_three_nodes(nodes)
             await appended(master, "one")
             await nodes.stop("s2")
             # This batch is long enough for its end to be indexed, so it is sent without being
@@ -89,24 +89,24 @@ def test_master_verifies_and_repairs_a_batch_that_a_secondary_rejects(tmp_path, 
             master = await nodes.master("s1", "s2")
             await master.linked_some(1)
             await master.read()
-            rot(master, place_of(master, b"and a half"))
+            flip_bit(master, offset_of(master, b"and a half"))
             s2 = await nodes.secondary("s2")
-            await all_equal(master, s1, s2)
+            await wait_until_identical(master, s1, s2)
             await appended(master, "four")
             assert "rejected the batches that it was sent" in caplog.text
             assert "damage in segment" in caplog.text
 
     with caplog.at_level(logging.INFO):
-        asyncio.run(story())
+        asyncio.run(scenario())
 
 
 async def test_damaged_secondary_is_not_ready_and_reports_the_location(nodes):
-    master, s1, s2 = await three(nodes)
+    master, s1, s2 = await start_three_nodes(nodes)
     await appended(master, "one", "second", "three")
-    at = place_of(s1, b"second")
+    at = offset_of(s1, b"second")
     for name in ("master", "s1"):
         await nodes.stop(name)
-    rot(s1, at)
+    flip_bit(s1, at)
     damage = damage_of(s1)
     s1 = await nodes.secondary("s1")
     await until(lambda: bool(s1.node.readiness()), "the secondary is not ready")
@@ -114,7 +114,7 @@ async def test_damaged_secondary_is_not_ready_and_reports_the_location(nodes):
     assert damage.segment in reason
     assert f"at byte {damage.offset}, entry 2 to entry 2" in reason
     master = await nodes.master("s1", "s2")
-    await all_equal(master, s1, s2)
+    await wait_until_identical(master, s1, s2)
 
 
 def damage_of(node):
@@ -125,14 +125,14 @@ def damage_of(node):
 
 
 async def test_damage_found_by_a_receipt_is_reported_and_repaired(nodes):
-    master, s1, s2 = await three(nodes)
+    master, s1, s2 = await start_three_nodes(nodes)
     await appended(master, "one", "two", "three")
     [content] = master.segments().values()
     trailer = content.find(b'"epoch"', content.find(b'"message":"two"'))
-    rot(master, trailer + 1)
+    flip_bit(master, trailer + 1)
     with pytest.raises(DamagedLogError):
         await master.node.receipt(EntryId(2), concern=1, timeout_s=0)
-    await all_equal(master, s1, s2)
+    await wait_until_identical(master, s1, s2)
     receipt = await master.node.receipt(EntryId(2), concern=1, timeout_s=0)
     assert isinstance(receipt, Receipt)
     assert receipt.holders[0].since is not None
@@ -141,13 +141,13 @@ async def test_damage_found_by_a_receipt_is_reported_and_repaired(nodes):
 @pytest.mark.parametrize("who", ["master", "s1"])
 async def test_damage_is_repaired_after_the_reader_that_found_it_disconnects(nodes, who):
     """A reader thread finds the damage after its client has gone, so no caller sees the error."""
-    master, s1, s2 = await three(nodes)
+    master, s1, s2 = await start_three_nodes(nodes)
     await appended(master, "one", "two", "three")
     node = nodes.running[who]
-    rot(node, place_of(node, b'"two"') + 2)
+    flip_bit(node, offset_of(node, b'"two"') + 2)
     node.node._disk_log.reverify([EntryId(2)])
     assert node.node._disk_log.damage
-    await all_equal(master, s1, s2)
+    await wait_until_identical(master, s1, s2)
 
 
 async def test_head_lookup_in_a_damaged_range_reports_the_damage_first(nodes):
@@ -158,13 +158,13 @@ async def test_head_lookup_in_a_damaged_range_reports_the_damage_first(nodes):
         await master.stored(text)
         heads.append(master.node.head)
     node = master.node
-    told = []
-    node._executor._handle = told.append
-    rot(master, place_of(master, b'"two"') + 2)
+    messages = []
+    node._executor._handle = messages.append
+    flip_bit(master, offset_of(master, b'"two"') + 2)
     node._disk_log.reverify([EntryId(2)])
     node._executor.perform(FindHeads(LinkId(1), (heads[1],)))
-    await until(lambda: len(told) > 1, "the lookup has finished")
-    found, looked_up = told
+    await until(lambda: len(messages) > 1, "the lookup has finished")
+    found, looked_up = messages
     assert isinstance(found, DamageFound)
     assert looked_up == HeadsFound(LinkId(1), (heads[1],), (False,))
 
@@ -176,9 +176,9 @@ async def test_fetch_splits_large_batches_into_separate_frames(nodes):
     for number in range(5):
         await master.stored(f"{number} {'x' * 700_000}")
     await nodes.stop("master")
-    async with await FakeMaster.connect(nodes.url("s1")) as asking:
-        await asking.send(Fetch(GENESIS, None))
-        frames = [await asking.expect(Batches) for _ in range(5)]
+    async with await FakeMaster.connect(nodes.url("s1")) as peer:
+        await peer.send(Fetch(GENESIS, None))
+        frames = [await peer.expect(Batches) for _ in range(5)]
     assert [frame.head.last_id for frame in frames] == [1, 2, 3, 4, 5]
 
 
@@ -198,6 +198,6 @@ async def test_fetch_includes_empty_batches(nodes):
     log.sync()
     directory.close()
     await nodes.secondary("s1")
-    async with await FakeMaster.connect(nodes.url("s1")) as asking:
-        await asking.send(Fetch(after, after.last_id))
-        assert (await asking.expect(Batches)).head == log.head
+    async with await FakeMaster.connect(nodes.url("s1")) as peer:
+        await peer.send(Fetch(after, after.last_id))
+        assert (await peer.expect(Batches)).head == log.head

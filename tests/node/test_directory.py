@@ -41,20 +41,20 @@ async def test_master_warns_when_started_with_fewer_secondaries(nodes, caplog):
         master = await nodes.master(*secondaries)
         await master.stored("here")
         await nodes.stop("master")
-        said = [line.getMessage() for line in caplog.records if line.levelno == logging.WARNING]
-        return [line for line in said if "kept on" in line]
+        messages = [line.getMessage() for line in caplog.records if line.levelno == logging.WARNING]
+        return [line for line in messages if "kept on" in line]
 
     urls = [nodes.url(name) for name in ("master", "s1", "s2")]
     for name in ("s1", "s2"):
         await nodes.secondary(name)
     assert await warnings(nodes, "s1", "s2") == []
     assert await warnings(nodes, "s2", "s1") == []
-    [said] = await warnings(nodes, "s1")
-    assert f"on 3 nodes ({', '.join([urls[0], urls[2], urls[1]])})" in said
-    assert "and is on 2 from now on" in said
+    [warning_texts] = await warnings(nodes, "s1")
+    assert f"on 3 nodes ({', '.join([urls[0], urls[2], urls[1]])})" in warning_texts
+    assert "and is on 2 from now on" in warning_texts
     assert await warnings(nodes, "s1") == []  # the previous start recorded this list
-    [said] = await warnings(nodes)
-    assert f"on 2 nodes ({urls[0]}, {urls[1]}) and is on 1 from now on" in said
+    [warning_texts] = await warnings(nodes)
+    assert f"on 2 nodes ({urls[0]}, {urls[1]}) and is on 1 from now on" in warning_texts
 
 
 async def test_secondary_directory_needs_take_over_to_start_as_master(nodes):
@@ -183,11 +183,13 @@ async def test_emptied_master_refuses_appends_until_it_is_restored(nodes):
     shutil.rmtree(master.directory)
     with pytest.raises(RestoreError, match="--force"):
         await restore(nodes.url("s1"), str(master.directory))
-    told = []
+    messages = []
     shutil.rmtree(master.directory)
-    head = await restore(nodes.url("s1"), str(master.directory), force=True, progress=told.append)
+    head = await restore(
+        nodes.url("s1"), str(master.directory), force=True, progress=messages.append
+    )
     assert head.last_id == 1001
-    assert told[-1].last_id == told[-1].target_id == 1001
+    assert messages[-1].last_id == messages[-1].target_id == 1001
     again = await nodes.master("s1", "s2")
     s2 = await nodes.secondary("s2")
     assert (await again.stored("after")).first_id == 1002

@@ -40,7 +40,7 @@ INLINE_WRITE_WINDOW_S = "replog.node.disk_worker.INLINE_WRITE_WINDOW_S"
 
 
 @pytest.fixture(autouse=True)
-def _this_disk_is_quick(monkeypatch):
+def _assume_fast_disk(monkeypatch):
     """Treat the disk as fast, however busy the machine is."""
     monkeypatch.setattr(FAST_FSYNC_MAX_S, float("inf"))
     monkeypatch.setattr(INLINE_WRITE_WINDOW_S, float("inf"))
@@ -304,8 +304,8 @@ async def test_membership_change_is_reported_before_its_job_completes(bench):
     assert bench.events[0] == MembersChanged(one)
     bench.events.clear()
     bench.writer.submit(TruncateLog(before))
-    told = [MembersChanged(None), LogTruncated(before)]
-    await until(lambda: bench.events == told, "both batches are truncated")
+    expected = [MembersChanged(None), LogTruncated(before)]
+    await until(lambda: bench.events == expected, "both batches are truncated")
 
 
 async def test_truncated_membership_is_forgotten(bench):
@@ -322,7 +322,7 @@ async def test_truncated_membership_is_forgotten(bench):
 
 
 def test_writer_thread_exits_quietly_when_the_disk_resumes_after_shutdown(tmp_path):
-    async def story():
+    async def scenario():
         bench = await Bench(tmp_path).__aenter__()
         bench.disk.hangs_at = "sync"
         bench.writer.submit(persist(4))
@@ -330,7 +330,7 @@ def test_writer_thread_exits_quietly_when_the_disk_resumes_after_shutdown(tmp_pa
         assert not await bench.writer.drain_and_close(lambda: None, timeout_s=0.0)
         return bench
 
-    bench = asyncio.run(story())
+    bench = asyncio.run(scenario())
     bench.disk.hangs_at = ""
     bench.writer._thread.join(5.0)
     assert not bench.writer._thread.is_alive()

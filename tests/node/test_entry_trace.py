@@ -23,7 +23,7 @@ def test_trace_follows_an_entry_across_all_nodes_by_id(tmp_path, caplog):
         lines = [line.getMessage() for line in caplog.records if line.name == "replog.entry"]
         return [line.removeprefix("entry 2: ") for line in lines if line.startswith("entry 2: ")]
 
-    async def story():
+    async def scenario():
         async with Nodes(tmp_path) as nodes:
             await nodes.secondary("s1")
             master = await nodes.master("s1")
@@ -31,16 +31,21 @@ def test_trace_follows_an_entry_across_all_nodes_by_id(tmp_path, caplog):
             await master.stored("two")
             url = nodes.url("s1")
             await until(lambda: steps().count("shown") == 2, "both nodes serve the entry")
-            told = steps()
+            logged_steps = steps()
             in_order = ["appended", f"sent to {url}", f"acknowledged by {url}", "answered"]
-            assert [step for step in told if step in in_order] == in_order, (
+            assert [step for step in logged_steps if step in in_order] == in_order, (
                 "the master logs this step"
             )
-            assert f"received from {nodes.url('master')}" in told
-            assert f"acknowledged to {nodes.url('master')}" in told
-            assert told.count("written") == told.count("stored") == told.count("committed") == 2
+            assert f"received from {nodes.url('master')}" in logged_steps
+            assert f"acknowledged to {nodes.url('master')}" in logged_steps
+            assert (
+                logged_steps.count("written")
+                == logged_steps.count("stored")
+                == logged_steps.count("committed")
+                == 2
+            )
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     extra = [record for record in caplog.records if record.name == "replog.entry"]
     assert all(hasattr(record, "entry_id") for record in extra)
 
@@ -103,74 +108,74 @@ def closed(number):
 
 async def test_event_raised_by_an_effect_waits_for_the_remaining_effects():
     core, done = EchoCore(), list[str]()
-    stepper = new_stepper()
+    driver = new_driver()
 
     def perform(effect):
         assert isinstance(effect, LogMessage)
         done.append(effect.text)
         if effect.text == str(closed(1)):
-            stepper.handle(closed(2))
+            driver.handle(closed(2))
             done.append("performed")
 
-    stepper.start(core, perform)
-    stepper.handle(closed(1), closed(3))
+    driver.start(core, perform)
+    driver.handle(closed(1), closed(3))
     assert done == ["start", *map(str, [closed(1)]), "performed", str(closed(3)), str(closed(2))]
-    stepper.stop()
-    stepper.handle(closed(4))
+    driver.stop()
+    driver.handle(closed(4))
     assert closed(4) not in core.fed
 
 
 async def test_clock_advances_monotonically_before_every_event():
     core = EchoCore()
-    stepper = new_stepper()
-    stepper.start(core, lambda _: None)
+    driver = new_driver()
+    driver.start(core, lambda _: None)
     for number in range(20):
         before = core.now
         await asyncio.sleep(0.015)
-        stepper.handle(closed(number))
+        driver.handle(closed(number))
         assert core.now > before
     ticks = [event.now for event in core.fed if isinstance(event, Ticked)]
     assert len(ticks) >= 3
     assert core.times == sorted(core.times)
-    stepper.stop()
+    driver.stop()
 
 
 async def test_overdue_tick_precedes_the_next_event_after_a_pause():
     core = EchoCore()
-    stepper = new_stepper()
-    stepper.start(core, lambda _: None)
+    driver = new_driver()
+    driver.start(core, lambda _: None)
     time.sleep(0.3)  # noqa: ASYNC251 - as a process that is stopped for a while
     await asyncio.sleep(0)
-    stepper.handle(closed(1))
+    driver.handle(closed(1))
     assert isinstance(core.fed[core.fed.index(closed(1)) - 1], Ticked)
-    stepper.stop()
+    driver.stop()
 
 
 async def test_internal_error_stops_the_node_and_blocks_further_events():
     failures.clear()
     core = EchoCore()
-    stepper = new_stepper()
+    driver = new_driver()
 
     def perform(effect):
         assert effect != LogMessage(LogLevel.INFO, str(closed(1))), "the planted error"
 
-    stepper.start(core, perform)
+    driver.start(core, perform)
     with pytest.raises(AssertionError, match="the defect"):
-        stepper.handle(closed(1))
+        driver.handle(closed(1))
     assert len(failures) == 1
-    stepper.handle(closed(2))
+    driver.handle(closed(2))
     assert closed(2) not in core.fed
 
 
 async def test_timer_ticks_without_other_events():
     core = EchoCore()
-    stepper = new_stepper()
-    stepper.start(core, lambda _: None)
+    driver = new_driver()
+    driver.start(core, lambda _: None)
     await until(lambda: len(core.fed) >= 3, "three ticks")
-    stepper.stop()
+    driver.stop()
 
 
-def new_stepper():
+def new_driver():
     trail = EntryTrace(EntryId(0), visible_id=EntryId(0), link_name=str)
     return CoreDriver(
         needs_precise_timer=lambda: False,

@@ -70,15 +70,15 @@ async def test_old_master_is_superseded_even_after_restarting_alone(nodes, start
     for _ in range(starts_alone):  # each start opens an epoch that no other node sees
         await (await nodes.master("s1")).ready()
         await nodes.stop("master")
-    heir = await nodes.master(name="s1", take_over=True)
-    await heir.stored("two", w=1)
+    new_master = await nodes.master(name="s1", take_over=True)
+    await new_master.stored("two", w=1)
     old = await nodes.master("s1")
     await superseded(old)
     refused = await old.append("x", w=1)
     assert isinstance(refused, Refused)
     assert refused.reason is RefusalReason.SUPERSEDED
     assert "--take-over" in refused.detail
-    assert (await heir.stored("three", w=1)).first_id == 3
+    assert (await new_master.stored("three", w=1)).first_id == 3
 
 
 async def test_leftover_take_over_flag_has_no_further_effect(nodes, caplog):
@@ -130,7 +130,7 @@ async def superseded(node):
     await until(lambda: status(node) == "superseded", "the node learns of another master")
 
 
-async def test_master_is_read_only_while_a_required_quorum_is_lost(nodes):
+async def test_master_is_read_only_while_its_required_quorum_is_lost(nodes):
     await nodes.secondary("s1")
     master = await nodes.master("s1", "s2", quorum=True)
     await master.linked_some(1)
@@ -183,11 +183,11 @@ async def test_restore_takes_the_most_up_to_date_log_of_all_members(nodes, tmp_p
 async def test_restore_finishes_while_the_master_accepts_appends(nodes, tmp_path):
     master = await filled(nodes, "s1", entries=3)
 
-    async def append_on():
+    async def keep_appending():
         while True:
             await master.stored("more")
 
-    appending = asyncio.create_task(append_on())
+    appending = asyncio.create_task(keep_appending())
     head = await restore(nodes.url("s1"), str(tmp_path / "restored"), force=True)
     appending.cancel()
     assert head.last_id >= 3
@@ -271,7 +271,7 @@ async def test_forced_restore_uses_the_named_node_when_histories_diverge(nodes, 
 # --- a lost disk and a damaged secondary ------------------------------------------------
 
 
-def rot(directory, message):
+def corrupt_entry(directory, message):
     """Change one byte of an entry in the directory of a stopped node."""
     for path in (directory / "segments").iterdir():
         if path.suffix == ".ndjson":
@@ -279,7 +279,7 @@ def rot(directory, message):
             path.write_bytes(path.read_bytes().replace(text, text[:-2] + b'X"'))
 
 
-async def back_from_a_backup(nodes, rotten):
+async def restart_from_backup(nodes, corrupt):
     """Lose entries 4 to 8 on the master, and corrupt one entry on its only secondary."""
     master = await filled(nodes, "s1", entries=3)
     await nodes.stop("master")
@@ -293,14 +293,14 @@ async def back_from_a_backup(nodes, rotten):
         await nodes.stop(name)
     shutil.rmtree(master.directory)
     backup.rename(master.directory)
-    rot(s1.directory, rotten)
+    corrupt_entry(s1.directory, corrupt)
     await nodes.secondary("s1")
     return await nodes.master("s1")
 
 
 async def test_master_refuses_appends_until_unrecoverable_loss_is_accepted(nodes):
     """The secondary has also lost entry 6, but still has entries 7 and 8."""
-    master = await back_from_a_backup(nodes, "6")
+    master = await restart_from_backup(nodes, "6")
     await until(lambda: status(master) == "damaged", "the master reports what is missing")
     refused = await master.append("new", w=1)
     assert isinstance(refused, Refused)
@@ -317,7 +317,7 @@ async def test_master_refuses_appends_until_unrecoverable_loss_is_accepted(nodes
 
 
 async def test_master_recovers_its_tail_from_a_secondary_that_it_repaired(nodes):
-    master = await back_from_a_backup(nodes, "2")
+    master = await restart_from_backup(nodes, "2")
     assert (await master.stored("new", w=2)).first_id == 9
 
 
@@ -327,7 +327,7 @@ async def test_restore_drops_entries_hidden_by_damage_only_when_forced(nodes, tm
     for name in ("master", "s1", "s2"):
         await nodes.stop(name)
     for name, message in (("s1", "3"), ("s2", "6")):
-        rot(directories[name], message)
+        corrupt_entry(directories[name], message)
         await nodes.secondary(name)
     target = str(tmp_path / "restored")
     with pytest.raises(RestoreError, match=r"entries up to 8, but the entries after 5 are damaged"):

@@ -16,13 +16,13 @@ WRITE_OR_SYNC = pytest.mark.parametrize("call", ["write", "sync"])
 
 
 @pytest.fixture(autouse=True)
-def _soon(monkeypatch):
+def _short_timeouts(monkeypatch):
     monkeypatch.setattr("replog.node.host_monitor.DISK_HANG_THRESHOLD_S", 0.2)
     monkeypatch.setattr("replog.core.append.pipeline.TIMEOUT_GRACE_PERIOD", ticks(0.2))
     monkeypatch.setattr("replog.node.node.STOP_TIMEOUT_S", 0.2)
 
 
-async def says_so(node):
+async def wait_for_hang_report(node):
     """Wait until health and readiness report the hung disk."""
     await until(lambda: node.node.health().status == "disk-hangs", "the hung disk is reported")
     [reason] = node.node.readiness()
@@ -41,7 +41,7 @@ async def test_master_reports_a_hung_disk_serves_reads_and_recovers(nodes, call)
     disk.hangs_at = call
     try:
         waiting = asyncio.ensure_future(master.append("two", w=1, timeout_s=0.1))
-        await says_so(master)
+        await wait_for_hang_report(master)
         assert await master.ids() == [1]
         in_doubt = Pending(EntryId(2), EntryId(2), 1, (), in_doubt_reason=InDoubtReason.DISK_HANGS)
         assert await waiting == in_doubt
@@ -56,7 +56,7 @@ async def test_idle_node_reports_a_hung_disk(nodes):
     s1 = await nodes.secondary("s1", filesystem=disk)
     disk.hangs_at = "open"
     try:
-        await says_so(s1)
+        await wait_for_hang_report(s1)
     finally:
         disk.hangs_at = ""
     await s1.ready()
@@ -71,7 +71,7 @@ async def test_secondary_with_a_hung_disk_does_not_block_appends_with_w_1(nodes,
     disk.hangs_at = call
     try:
         await master.stored("two", w=1)
-        await says_so(s1)
+        await wait_for_hang_report(s1)
         assert master.node.readiness() == ()
     finally:
         disk.hangs_at = ""

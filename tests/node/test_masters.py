@@ -33,7 +33,7 @@ async def fill(master, first, last):
         assert (await master.stored(f"entry {number}")).first_id == number
 
 
-async def all_know_what_is_committed(nodes):
+async def wait_until_all_committed(nodes):
     """Wait until every node has committed its whole log and recorded that on disk (P4).
 
     A node that stops earlier shows fewer entries until it has a master again (R7).
@@ -44,7 +44,7 @@ async def all_know_what_is_committed(nodes):
 
 
 async def stop_all(nodes):
-    await all_know_what_is_committed(nodes)
+    await wait_until_all_committed(nodes)
     for name in list(nodes.running):
         await nodes.stop(name)
 
@@ -73,7 +73,7 @@ async def assert_all_equal(nodes, expected):
     running = list(nodes.running.values())
     last_id = expected.count(b"\n")
 
-    def all_hold_and_show_it():
+    def is_visible_everywhere():
         """The writer thread syncs a batch slightly before the event loop learns of it."""
         points = [node.node.read_point_now() for node in running]
         return all(
@@ -83,7 +83,7 @@ async def assert_all_equal(nodes, expected):
             for node, point in zip(running, points, strict=True)
         )
 
-    await until(all_hold_and_show_it, f"equal segments, shown up to {last_id}")
+    await until(is_visible_everywhere, f"equal segments, shown up to {last_id}")
     for node in running:
         assert await node.read() == expected
 
@@ -110,7 +110,7 @@ async def test_emptied_master_refuses_appends_when_secondaries_return_with_anoth
 # --- R8: adoption, epochs -------------------------------------------------------------------
 
 
-def lose_the_newest_of_the_log(master, older):
+def roll_back_log(master, older):
     """Replace the master's log with an older one, keeping node.json."""
     newest = (master.directory / "node.json").read_bytes()
     shutil.rmtree(master.directory)
@@ -118,7 +118,7 @@ def lose_the_newest_of_the_log(master, older):
     (master.directory / "node.json").write_bytes(newest)
 
 
-async def lacking_the_end(nodes, older):
+async def master_with_lost_tail(nodes, older):
     """Return a stopped master whose log ends at 5 while its stopped secondaries end at 10.
 
     `older` receives a copy of the master's directory at entry 5.
@@ -128,13 +128,13 @@ async def lacking_the_end(nodes, older):
     shutil.copytree(master.directory, older)
     await fill(await nodes.master(*SECONDARIES), 6, 10)
     await stop_all(nodes)
-    lose_the_newest_of_the_log(master, older)
+    roll_back_log(master, older)
     return master
 
 
 async def test_a_master_adopts_what_only_a_secondary_holds(nodes, tmp_path):
     """The master restarts without its tail and fetches it from a secondary."""
-    await lacking_the_end(nodes, tmp_path / "older")
+    await master_with_lost_tail(nodes, tmp_path / "older")
     await nodes.secondary("s1")
     master = await nodes.master(*SECONDARIES)
     await nodes.secondary("s2")
@@ -149,7 +149,7 @@ async def test_a_master_from_an_old_backup_loses_nothing(nodes, tmp_path, caplog
     It moves to a higher epoch unless it has appended new entries (R8).
     """
     backup = tmp_path / "backup"
-    master = await lacking_the_end(nodes, backup)
+    master = await master_with_lost_tail(nodes, backup)
     shutil.copy(backup / "node.json", master.directory)
     master = await nodes.master(*SECONDARIES)
     await master.ready()
@@ -164,9 +164,11 @@ async def test_a_master_from_an_old_backup_loses_nothing(nodes, tmp_path, caplog
         await nodes.stop("master")
         master = await nodes.master(*SECONDARIES)
         await until(lambda: "diverged" in master.link_states(), "the master has compared the logs")
-        said = [line.getMessage() for line in caplog.records]
+        messages = [line.getMessage() for line in caplog.records]
         assert any(
-            "diverged" in line and nodes.url(name) in line for line in said for name in SECONDARIES
+            "diverged" in line and nodes.url(name) in line
+            for line in messages
+            for name in SECONDARIES
         )
         why = await refused(master)
         assert why.reason is RefusalReason.LOG_FOUND_ELSEWHERE
@@ -193,8 +195,8 @@ async def test_a_copied_data_directory_never_counts_as_a_second_node(nodes, capl
     await until(lambda: "refused" in master.link_states(), "the copy is refused")
     assert len((await master.stored_on_some("never on three", nodes=2)).acks) == 2
     url = nodes.url(SECONDARIES[master.link_states().index("refused")])
-    said = [line.getMessage() for line in caplog.records]
-    assert any("same" in line and url in line for line in said)
+    messages = [line.getMessage() for line in caplog.records]
+    assert any("same" in line and url in line for line in messages)
 
 
 @pytest.mark.parametrize("has_made_its_log", [False, True])
@@ -210,7 +212,7 @@ async def test_secondary_of_another_log_is_refused_and_left_unchanged(
     async with Nodes(tmp_path / "other") as others:
         foreign = await others.secondary("s1")
         await (await others.master("s1")).stored("foreign")
-        await all_know_what_is_committed(others)
+        await wait_until_all_committed(others)
     master = await filled(nodes, 3)
     if not has_made_its_log:
         await nodes.stop("master")
@@ -221,8 +223,8 @@ async def test_secondary_of_another_log_is_refused_and_left_unchanged(
     shutil.copytree(foreign.directory, theirs)
     await nodes.secondary("s2")
     await until(lambda: "diverged" in master.link_states(), "the link is closed")
-    said = [line.getMessage() for line in caplog.records]
-    assert any(f"{nodes.url('s2')} holds log" in line for line in said)
+    messages = [line.getMessage() for line in caplog.records]
+    assert any(f"{nodes.url('s2')} holds log" in line for line in messages)
     if has_made_its_log:
         assert (await refused(master)).reason is RefusalReason.LOG_FOUND_ELSEWHERE
         assert await master.read() == lines(3)

@@ -13,7 +13,7 @@ from replog.node.pending_requests import (
     NodeFailedError,
     PendingRequests,
 )
-from replog.node.status import DEFAULT_CONSISTENCY, ReadPoint
+from replog.node.status import NO_READ_REQUIREMENTS, ReadPoint
 from tests.support.waiting import DEADLINE_S
 
 
@@ -37,17 +37,17 @@ async def test_immediate_read_point_equals_the_awaited_one():
     core = Core(answers=True)
     point = core.clients.read_point_now()
     assert point == ReadPoint(EntryId(7), has_master=True)
-    assert point == await core.clients.read_point(DEFAULT_CONSISTENCY)
+    assert point == await core.clients.read_point(NO_READ_REQUIREMENTS)
     assert [type(event) for event in core.events] == [ReadRequested] * 2
 
 
 async def test_immediate_read_is_abandoned_if_it_would_wait():
     core = Core(answers=False)
     assert core.clients.read_point_now() is None
-    asked, left = core.events
-    assert isinstance(asked, ReadRequested)
-    assert left == RequestAbandoned(asked.request)
-    core.clients.answer_read(AnswerRead(asked.request, EntryId(7), True, True, None))
+    requested, abandoned = core.events
+    assert isinstance(requested, ReadRequested)
+    assert abandoned == RequestAbandoned(requested.request)
+    core.clients.answer_read(AnswerRead(requested.request, EntryId(7), True, True, None))
 
 
 async def test_a_node_that_failed_has_no_read_point():
@@ -56,7 +56,7 @@ async def test_a_node_that_failed_has_no_read_point():
     assert core.clients.read_point_now() is None
     assert core.events == []
     with pytest.raises(NodeFailedError):
-        await core.clients.read_point(DEFAULT_CONSISTENCY)
+        await core.clients.read_point(NO_READ_REQUIREMENTS)
 
 
 # --- appends from arrival to outcome ----------------------------------------------------
@@ -64,7 +64,7 @@ async def test_a_node_that_failed_has_no_read_point():
 STORED = Stored(EntryId(1), EntryId(1), 3, 3)
 
 
-class Heard:
+class EventRecorder:
     """Replaces the core driver. `appends` lists the requests of each append event.
 
     Attributes:
@@ -93,125 +93,127 @@ class Heard:
         return found
 
 
-def _run(story):
+def _run(scenario):
     """Run the scenario with a clock that advances 0.1 ms per reading, regardless of load."""
 
     async def run():
         looks = count()
         asyncio.get_running_loop().time = lambda: next(looks) / 10_000
-        heard = Heard()
+        recorder = EventRecorder()
         async with asyncio.timeout(DEADLINE_S):
-            await story(heard, PendingRequests(heard.handle, record_latency=heard.take_measure))
+            await scenario(
+                recorder, PendingRequests(recorder.handle, record_latency=recorder.take_measure)
+            )
 
     asyncio.run(run())
 
 
-def _nobody(outcome):
+def _ignore_outcome(outcome):
     del outcome
 
 
-def _begin(clients, answered=_nobody, *, messages=(b'"x"',)):
+def _begin(clients, answered=_ignore_outcome, *, messages=(b'"x"',)):
     return clients.begin_append(
         messages, keys=(), expect=None, concern=None, timeout_s=None, on_outcome=answered
     )
 
 
-async def _handed_over(heard, events):
-    while len(heard.appends) < events:  # noqa: ASYNC110 - there is no event of it
+async def _submitted(recorder, events):
+    while len(recorder.appends) < events:  # noqa: ASYNC110 - there is no event of it
         await asyncio.sleep(0)
 
 
 def test_appends_that_arrive_together_are_one_event():
-    async def story(heard, clients):
+    async def scenario(recorder, clients):
         requests = [_begin(clients) for _ in range(3)]
-        assert heard.appends == []
-        await _handed_over(heard, 1)
-        assert heard.appends == [requests]
+        assert recorder.appends == []
+        await _submitted(recorder, 1)
+        assert recorder.appends == [requests]
 
-    _run(story)
+    _run(scenario)
 
 
 def test_appends_in_consecutive_loop_iterations_are_batched_up_to_a_limit():
-    async def story(heard, clients):
+    async def scenario(recorder, clients):
         requests = [_begin(clients), _begin(clients)]
-        while not heard.appends:
+        while not recorder.appends:
             await asyncio.sleep(0)
             requests.append(_begin(clients))
-        assert heard.appends == [requests[:-1]]
+        assert recorder.appends == [requests[:-1]]
         assert len(requests) > 3, "each loop iteration added one append"
-        await _handed_over(heard, 2)
-        assert heard.appends[1] == requests[-1:]
+        await _submitted(recorder, 2)
+        assert recorder.appends[1] == requests[-1:]
 
-    _run(story)
+    _run(scenario)
 
 
 def test_single_client_is_submitted_without_a_batching_delay():
-    async def story(heard, clients):
+    async def scenario(recorder, clients):
         request = _begin(clients)
         await asyncio.sleep(0)
-        assert heard.appends == [[request]]
+        assert recorder.appends == [[request]]
         second = _begin(clients)  # the first is still pending, so there are two clients
         await asyncio.sleep(0)
-        assert heard.appends == [[request]]
-        await _handed_over(heard, 2)
+        assert recorder.appends == [[request]]
+        await _submitted(recorder, 2)
         for each in (request, second):
             clients.answer_append(each, STORED)
         await asyncio.sleep(0)
         pair = [_begin(clients), _begin(clients)]
-        await _handed_over(heard, 3)
+        await _submitted(recorder, 3)
         for each in pair:
             clients.answer_append(each, STORED)
         await asyncio.sleep(0)
         _begin(clients)  # the last batch had two appends, so more may follow
         await asyncio.sleep(0)
-        assert heard.appends[2:] == [pair]
-        await _handed_over(heard, 4)
+        assert recorder.appends[2:] == [pair]
+        await _submitted(recorder, 4)
 
-    _run(story)
+    _run(scenario)
 
 
 def test_large_append_flushes_earlier_appends_immediately():
-    async def story(heard, clients):
+    async def scenario(recorder, clients):
         first = _begin(clients)
         second = _begin(clients, messages=(GROUPED_APPEND_ENTRIES_MAX + 1) * (b'"x"',))
-        assert heard.appends == [[first, second]]
+        assert recorder.appends == [[first, second]]
         third = _begin(clients)
-        await _handed_over(heard, 2)
-        assert heard.appends[1:] == [[third]]
+        await _submitted(recorder, 2)
+        assert recorder.appends[1:] == [[third]]
 
-    _run(story)
+    _run(scenario)
 
 
 def test_append_abandoned_before_submission_is_not_submitted():
-    async def story(heard, clients):
+    async def scenario(recorder, clients):
         gone, stays = _begin(clients), _begin(clients)
         clients.abandon(gone)
-        await _handed_over(heard, 1)
-        assert heard.appends == [[stays]]
-        assert RequestAbandoned(gone) in heard.events
+        await _submitted(recorder, 1)
+        assert recorder.appends == [[stays]]
+        assert RequestAbandoned(gone) in recorder.events
 
-    _run(story)
+    _run(scenario)
 
 
 def test_outcomes_are_delivered_in_order_except_to_abandoned_requests():
-    async def story(heard, clients):
-        told = []
-        requests = [_begin(clients, lambda _, n=n: told.append(n)) for n in range(4)]
-        await _handed_over(heard, 1)
+    async def scenario(recorder, clients):
+        outcomes = []
+        requests = [_begin(clients, lambda _, n=n: outcomes.append(n)) for n in range(4)]
+        await _submitted(recorder, 1)
         for request in requests:
             clients.answer_append(request, STORED)
-        assert told == []
+        assert outcomes == []
         clients.abandon(requests[1])
         await asyncio.sleep(0)
-        assert told == [0, 2, 3]
+        assert outcomes == [0, 2, 3]
 
-    _run(story)
+    _run(scenario)
 
 
 def test_appends_answered_together_produce_one_measurement():
-    async def story(heard, clients):
+    async def scenario(recorder, clients):
         requests = [_begin(clients) for _ in range(4)]
-        await _handed_over(heard, 1)
+        await _submitted(recorder, 1)
         receipt = clients.begin_acks(
             EntryId(1), concern=None, timeout_s=None, on_outcome=lambda _: None
         )
@@ -220,45 +222,45 @@ def test_appends_answered_together_produce_one_measurement():
         for request, outcome in zip((*requests, receipt), outcomes, strict=True):
             clients.answer_append(request, outcome)
         await asyncio.sleep(0)
-        assert heard.measured == [3]
+        assert recorder.measured == [3]
 
-    _run(story)
+    _run(scenario)
 
 
 def test_failing_callback_does_not_block_other_outcomes():
-    async def story(heard, clients):
-        said = []
+    async def scenario(recorder, clients):
+        errors = []
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(lambda _, context: said.append(str(context["exception"])))
+        loop.set_exception_handler(lambda _, context: errors.append(str(context["exception"])))
 
         def fail(outcome):
             del outcome
             raise RuntimeError("planted by the test")
 
-        told = []
-        requests = [_begin(clients, fail), _begin(clients, told.append)]
-        await _handed_over(heard, 1)
+        outcomes = []
+        requests = [_begin(clients, fail), _begin(clients, outcomes.append)]
+        await _submitted(recorder, 1)
         for request in requests:
             clients.answer_append(request, STORED)
-        while not told:  # noqa: ASYNC110
+        while not outcomes:  # noqa: ASYNC110
             await asyncio.sleep(0)
-        assert said == ["planted by the test"]
+        assert errors == ["planted by the test"]
 
-    _run(story)
+    _run(scenario)
 
 
 def test_internal_error_leaves_pending_outcomes_unknown_and_refuses_new_appends():
-    async def story(heard, clients):
-        told = []
-        _begin(clients, told.append)
+    async def scenario(recorder, clients):
+        outcomes = []
+        _begin(clients, outcomes.append)
         clients.fail_all("planted by the test")
-        _begin(clients, told.append)
-        while len(told) < 2:  # noqa: ASYNC110
+        _begin(clients, outcomes.append)
+        while len(outcomes) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0)
-        refused = told[1]
-        assert told[0] is None
+        refused = outcomes[1]
+        assert outcomes[0] is None
         assert isinstance(refused, Refused)
         assert refused.reason is RefusalReason.STOPPING
-        assert heard.appends == []
+        assert recorder.appends == []
 
-    _run(story)
+    _run(scenario)

@@ -21,11 +21,11 @@ def streamed(monkeypatch):
     names = []
     read_batches = lookup.read_batches
 
-    def noting(contents, after, *, through, size_max):
+    def recording(contents, after, *, through, size_max):
         names.append(thread())
         return read_batches(contents, after, through=through, size_max=size_max)
 
-    monkeypatch.setattr(lookup, "read_batches", noting)
+    monkeypatch.setattr(lookup, "read_batches", recording)
     return names
 
 
@@ -35,11 +35,11 @@ def read(monkeypatch):
     names = []
     next_chunk = EntryReader.next_chunk
 
-    def noting(self):
+    def recording(self):
         names.append(thread())
         return next_chunk(self)
 
-    monkeypatch.setattr(EntryReader, "next_chunk", noting)
+    monkeypatch.setattr(EntryReader, "next_chunk", recording)
     return names
 
 
@@ -72,7 +72,7 @@ async def test_a_stream_that_keeps_up_reads_nothing_from_the_disk(nodes, streame
     assert streamed == []
 
 
-async def test_few_entries_are_read_on_the_loop_unless_they_are_long(nodes):
+async def test_small_page_is_read_on_the_event_loop_unless_its_entries_are_large(nodes):
     master = await nodes.master()
     await master.stored("one", "two", "three")
     page = master.node.try_read_page(EntryId(1), EntryId(3))
@@ -83,7 +83,7 @@ async def test_few_entries_are_read_on_the_loop_unless_they_are_long(nodes):
     assert await master.ids() == [1, 2, 3, 4]
 
 
-async def test_few_entries_that_are_not_verified_yet_are_not_read_on_the_loop(nodes, read):
+async def test_unverified_page_is_not_read_on_the_event_loop(nodes, read):
     master = await nodes.master()
     for _ in range(17):  # a segment is sealed at 16 MiB
         await master.stored(MIB[:-20])

@@ -22,7 +22,7 @@ from tests.http.fake_node import HEALTH, URLS
 MASTER, ONE, _ = URLS
 
 
-class Watched:
+class SampledMaster:
     """A master with one secondary, and its timeline."""
 
     def __init__(self):
@@ -46,7 +46,7 @@ class Watched:
 
 
 def test_lagging_secondary_is_reported_behind_until_it_catches_up():
-    node = Watched()
+    node = SampledMaster()
     node.sample()
     node.last_id = 12
     node.sample()
@@ -64,7 +64,7 @@ def test_lagging_secondary_is_reported_behind_until_it_catches_up():
 
 
 def test_each_state_change_produces_one_event():
-    node = Watched()
+    node = SampledMaster()
     for link in ("down", "greeting", "proving", "streaming", "proving", "repairing", "streaming"):
         node.sample(link=link)
         node.sample()
@@ -86,19 +86,19 @@ def test_each_state_change_produces_one_event():
 def test_candidate_records_each_election_once():
     timeline = Timeline(ONE)
 
-    def look(epoch, role, *votes):
+    def sample(epoch, role, *votes):
         voting = VotingHealth(3, 2, 2, None, votes or None)
         timeline.sample(
             replace(HEALTH, secondaries=(), epoch=Epoch(epoch), role=role, voting=voting)
         )
 
-    look(1, Role.SECONDARY)
-    look(2, Role.SECONDARY, ONE)
-    look(2, Role.SECONDARY)
-    look(3, Role.SECONDARY, ONE)
+    sample(1, Role.SECONDARY)
+    sample(2, Role.SECONDARY, ONE)
+    sample(2, Role.SECONDARY)
+    sample(3, Role.SECONDARY, ONE)
     for _ in range(2):
-        look(3, Role.MASTER, ONE, MASTER)
-    look(4, Role.SECONDARY)
+        sample(3, Role.MASTER, ONE, MASTER)
+    sample(4, Role.SECONDARY)
     assert [(event.node, event.kind) for event in timeline.events_after(0)] == [
         (ONE, "started"),
         (ONE, "election"),
@@ -110,7 +110,7 @@ def test_candidate_records_each_election_once():
 
 
 def test_events_are_paged_by_sequence_number_when_the_clock_stands_still():
-    node = Watched()
+    node = SampledMaster()
     for number in range(1, EVENTS_MAX + 50):
         node.sample(0.0, delay_s=float(number))
     events = node.timeline.events_after(0)
@@ -121,7 +121,7 @@ def test_events_are_paged_by_sequence_number_when_the_clock_stands_still():
 
 
 def test_metrics_are_per_second_and_only_recent_seconds_are_kept():
-    node = Watched()
+    node = SampledMaster()
     node.sample()
     node.timeline.record_appends(0.002, 3)
     node.timeline.record_appends(0.04, 1)
@@ -144,7 +144,7 @@ def test_metrics_are_per_second_and_only_recent_seconds_are_kept():
 
 
 def test_each_second_counts_only_its_new_entries():
-    node = Watched()
+    node = SampledMaster()
     node.last_id = 1000
     for last_id in (1000, 1007, 1007, 1010):
         node.last_id = last_id
@@ -180,23 +180,25 @@ def test_histogram_has_a_bucket_for_any_duration(seconds):
 TICK = Tick(50)
 
 
-def times_told(looks):
+def reported_times(samples):
     """Return the timestamp reported for `TICK` at each (tick, wall-clock time) pair."""
-    wall = iter([wall_ms for _, wall_ms in looks])
+    wall = iter([wall_ms for _, wall_ms in samples])
     times = TickClock(lambda: next(wall))
-    return [times.format_tick(TICK, now=Tick(now)) for now, _ in looks]
+    return [times.format_tick(TICK, now=Tick(now)) for now, _ in samples]
 
 
 def test_event_timestamp_is_stable_when_ticks_are_late():
     """Real time passes between ticks, and ticks arrive late on a busy node."""
-    told = times_told([(100, 10_003), (100, 10_009), (117, 10_180), (300, 12_090), (310, 13_002)])
+    told = reported_times(
+        [(100, 10_003), (100, 10_009), (117, 10_180), (300, 12_090), (310, 13_002)]
+    )
     assert set(told) == {"1970-01-01T00:00:09.503Z"}
 
 
 @pytest.mark.parametrize("set_by_ms", [-3_600_000, CLOCK_JUMP_THRESHOLD_MS + 1, 3_600_000])
 def test_event_timestamps_follow_a_clock_adjustment(set_by_ms):
     noon_ms = 12 * 3_600_000
-    before, after, again = times_told(
+    before, after, again = reported_times(
         [(100, noon_ms), (200, noon_ms + 1000 + set_by_ms), (300, noon_ms + 2007 + set_by_ms)]
     )
     assert before == "1970-01-01T11:59:59.500Z"

@@ -30,15 +30,15 @@ def hang(monkeypatch):
     """Block every index query until the returned event is set."""
 
     def start():
-        goes_on, advance = threading.Event(), TopicIndex.advance
+        resume, advance = threading.Event(), TopicIndex.advance
 
         def hanging(index, last_id):
-            goes_on.wait()
+            resume.wait()
             return advance(index, last_id)
 
         monkeypatch.setattr(TopicIndex, "advance", hanging)
         monkeypatch.setattr("replog.core.append.pipeline.TIMEOUT_GRACE_PERIOD", ticks(0.2))
-        return goes_on
+        return resume
 
     return start
 
@@ -46,7 +46,7 @@ def hang(monkeypatch):
 async def test_hung_index_does_not_block_requests_that_do_not_need_it(nodes, hang):
     master = await nodes.master()
     assert isinstance(await append(master, "a", expect=0), Stored)
-    goes_on = hang()
+    resume = hang()
     try:
         reads = [asyncio.ensure_future(master.node.topics.list_topics("", after="", count=9))]
         reads += [asyncio.ensure_future(append(master, "b", expect=0)) for _ in range(20)]
@@ -59,15 +59,15 @@ async def test_hung_index_does_not_block_requests_that_do_not_need_it(nodes, han
         assert await master.ids() == [1, 2, 3]
         assert not any(read.done() for read in reads)
     finally:
-        goes_on.set()
+        resume.set()
     refused = await asyncio.wait_for(asyncio.gather(*reads[1:]), DEADLINE_S)
     assert {one.last_id for one in refused} == {2}
     assert (await reads[0])[0].topic == "a"
 
 
-async def test_a_node_stops_though_its_index_hangs(nodes, hang):
+async def test_node_stops_while_its_topic_index_hangs(nodes, hang):
     master = await nodes.master()
-    goes_on = hang()
+    resume = hang()
     try:
         waiting = asyncio.ensure_future(append(master, "a", expect=0))
         await asyncio.sleep(0)
@@ -76,7 +76,7 @@ async def test_a_node_stops_though_its_index_hangs(nodes, hang):
         assert isinstance(refused, Refused)
         assert refused.reason is RefusalReason.STOPPING
     finally:
-        goes_on.set()
+        resume.set()
 
 
 async def test_only_conditional_appends_are_refused_while_the_index_is_behind(nodes, monkeypatch):
@@ -121,5 +121,5 @@ async def test_query_is_complete_when_the_index_is_rebuilt_during_it(nodes, monk
         return is_done
 
     monkeypatch.setattr(TopicIndex, "advance", spoiled)
-    told = await master.node.topics.list_topics("", after="", count=9)
-    assert told == [Topic("a", 3, EntryId(3))]
+    listed = await master.node.topics.list_topics("", after="", count=9)
+    assert listed == [Topic("a", 3, EntryId(3))]

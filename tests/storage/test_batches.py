@@ -66,7 +66,7 @@ def canonical(text):
 )
 @pytest.mark.parametrize("salt", [b"", bytes(range(16))])
 def test_trailer_records_authors_and_salt(authors, by, salt):
-    terms = {"keys": {2: "k"}, "topics": {"orders": (2,)}}
+    options = {"keys": {2: "k"}, "topics": {"orders": (2,)}}
     batch = encode_batch(
         after=GENESIS,
         messages=[b'"a"', b'"b"'],
@@ -76,10 +76,10 @@ def test_trailer_records_authors_and_salt(authors, by, salt):
         header=header_line(LOG, EntryId(1), bytes(32)),
         authors=authors,
         salt=salt,
-        **terms,
+        **options,
     )
     [span] = verify(batch.payload).batches
-    assert (dict(span.keys), dict(span.topics)) == (terms["keys"], terms["topics"])
+    assert (dict(span.keys), dict(span.topics)) == (options["keys"], options["topics"])
     trailer = batch.payload[span.entries_stop : span.stop]
     origin = parse_origin(trailer)
     assert (origin.by, origin.salt, origin.authors) == (by, salt.hex(), authors)
@@ -96,12 +96,12 @@ def test_malformed_authors_or_salt_are_stored_but_ignored(by):
 @given(
     appends=APPENDS,
     seal=st.booleans(),
-    place=st.floats(0, 1, exclude_max=True),
+    position=st.floats(0, 1, exclude_max=True),
     flips=st.integers(0, 255),
     turn_bytes=st.integers(1, 400),
 )
 @settings(deadline=None)
-def test_random_batches_round_trip(appends, seal, place, flips, turn_bytes):
+def test_random_batches_round_trip(appends, seal, position, flips, turn_bytes):
     payload, heads = make(appends, seal=seal and bool(appends[-1].texts))
     run = verify(payload)
     assert [span.head for span in run.batches] == heads[1:]
@@ -122,7 +122,7 @@ def test_random_batches_round_trip(appends, seal, place, flips, turn_bytes):
     assert tuple(iter_batch_spans(payload)) == run.batches
     assert without_trailers(payload[run.batches[0].entries_start :]) == entries
 
-    middle = run.batches[int(place * len(run.batches))]
+    middle = run.batches[int(position * len(run.batches))]
     first = verify(payload[: middle.stop])
     assert first.stop.head == middle.head
     if middle.stop < len(payload):
@@ -134,12 +134,12 @@ def test_random_batches_round_trip(appends, seal, place, flips, turn_bytes):
             starts_segment=False,
         )
         assert second.require_valid().stop.head == heads[-1]
-    torn = middle.start + int(place * (middle.stop - middle.start))
+    torn = middle.start + int(position * (middle.stop - middle.start))
     assert not looks_complete(payload[middle.start : torn])
-    in_turns(payload, int(place * len(payload)), flips, turn_bytes)
+    assert_same_in_steps(payload, int(position * len(payload)), flips, turn_bytes)
 
 
-def in_turns(payload, at, flips, turn_bytes):
+def assert_same_in_steps(payload, at, flips, turn_bytes):
     """Assert that incremental verification gives the same result as a single pass."""
     changed = payload[:at] + bytes([payload[at] ^ flips]) + payload[at + 1 :]
     walk = BatchWalker(changed, GENESIS_BOUNDARY, log_id=LOG)
@@ -279,7 +279,7 @@ def test_canonical_fast_path_defers_doubtful_lines_to_the_patterns():
         assert not are_canonical(first + second, 1, 2), second
 
 
-def test_id_of_last_returns_the_id_of_the_final_line():
+def test_last_entry_id_returns_the_id_of_the_final_line():
     for ids in ([7], [9, 10], [1, 2, 3], [10**15]):
         lines = [entry_line(EntryId(one), encode_message('{"id":5,\n')) for one in ids]
         assert last_entry_id(b"".join(lines)) == ids[-1]

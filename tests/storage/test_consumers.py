@@ -157,8 +157,11 @@ def test_restored_log_keeps_consumer_offsets_and_drops_leases():
     for batches in renewal.batches():
         restored.append_batches([batches])
     restored.sync()
-    places = {"mailer": Consumer(EntryId(3), failed=MAILER.failed), "other": Consumer(EntryId(2))}
-    assert restored.consumers.all == places
+    consumers = {
+        "mailer": Consumer(EntryId(3), failed=MAILER.failed),
+        "other": Consumer(EntryId(2)),
+    }
+    assert restored.consumers.all == consumers
     assert restored.head.last_id == log.head.last_id
 
 

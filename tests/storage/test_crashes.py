@@ -38,7 +38,7 @@ SEEDS = range(3)
 original = partial(mixed, is_closed=False)
 
 
-class Story:
+class Scenario:
     """One sequence of operations on a disk that may crash partway through."""
 
     def __init__(self, disk, *, receives):
@@ -91,7 +91,7 @@ def killed_after_write_back(disk):
 CRASHES = (killed, without_power, killed_after_write_back)
 
 
-def deaths(run, fresh):
+def crashed_disks(run, fresh):
     """Yield the disk after crashing `run` in each of its calls, for each crash kind and seed."""
     for seed in SEEDS:
         for call in count(1):
@@ -122,11 +122,11 @@ def test_crash_during_a_write_loses_nothing_acknowledged(receives):
     stories = {}
 
     def run(disk):
-        stories[id(disk)] = story = Story(disk, receives=receives)
-        story.write_all()
+        stories[id(disk)] = scenario = Scenario(disk, receives=receives)
+        scenario.write_all()
 
     died = torn = 0
-    for disk in deaths(run, lambda seed: SimFilesystem(Random(seed))):
+    for disk in crashed_disks(run, lambda seed: SimFilesystem(Random(seed))):
         story = stories.pop(id(disk))
         log = open_log(disk)
         died += 1
@@ -169,7 +169,7 @@ def test_crash_during_recovery_does_not_change_the_result():
             log.close()
 
         expected = original().heads[10] if torn == whole else acknowledged
-        for disk in deaths(run, fresh):
+        for disk in crashed_disks(run, fresh):
             log = open_log(disk)
             assert (log.head, log.damage) == (expected, ())
             check(log, told[0] if told else acknowledged)
@@ -208,7 +208,7 @@ def test_crash_during_a_truncation_leaves_a_head_between_the_old_and_the_new_one
         disk.calls_to_death = None
 
     died = 0
-    for disk in deaths(cut, partial(disk_with, original().files)):
+    for disk in crashed_disks(cut, partial(disk_with, original().files)):
         died += 1
         log = open_log(disk)
         assert log.damage == ()

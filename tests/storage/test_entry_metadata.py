@@ -18,7 +18,7 @@ from tests.support.small_log import LOG, START_MS, verify
 SALT = bytes(range(16))
 
 
-def shown(wanted, *texts, **terms):
+def rendered_lines(wanted, *texts, **options):
     batch = encode_batch(
         after=GENESIS,
         messages=[*map(encode_message, texts)],
@@ -26,15 +26,15 @@ def shown(wanted, *texts, **terms):
         committed_id=EntryId(0),
         time_ms=START_MS,
         header=header_line(LOG, EntryId(1), bytes(32)),
-        **terms,
+        **options,
     )
     [span] = verify(batch.payload).batches
     return [line.decode() for line in entry_lines_with_metadata(batch.payload, span, wanted)]
 
 
 def test_leaf_has_all_fields_in_order_and_its_own_salt():
-    terms = {"topics": {'ü"': (2,)}, "authors": ((1, "a b"), (2, "web"), (3, None)), "salt": SALT}
-    lines = shown(MERKLE_LEAF_FIELDS, 'x"}\n', "y", "z", **terms)
+    options = {"topics": {'ü"': (2,)}, "authors": ((1, "a b"), (2, "web"), (3, None)), "salt": SALT}
+    lines = rendered_lines(MERKLE_LEAF_FIELDS, 'x"}\n', "y", "z", **options)
     time = json.loads(lines[0])["time"]
     salts = [sha256(f"{SALT.hex()}/{number}".encode()).hexdigest()[:32] for number in (1, 2, 3)]
     assert lines == [
@@ -45,10 +45,10 @@ def test_leaf_has_all_fields_in_order_and_its_own_salt():
 
 
 def test_leaf_of_an_older_batch_has_no_salt_and_shares_the_batch_author():
-    assert [[*json.loads(line)] for line in shown(MERKLE_LEAF_FIELDS, "x")] == [
+    assert [[*json.loads(line)] for line in rendered_lines(MERKLE_LEAF_FIELDS, "x")] == [
         ["id", "message", "time"]
     ]
-    lines = shown(MERKLE_LEAF_FIELDS, "x", "y", authors=((1, "web"),))
+    lines = rendered_lines(MERKLE_LEAF_FIELDS, "x", "y", authors=((1, "web"),))
     assert [json.loads(line)["by"] for line in lines] == ["web", "web"]
 
 
@@ -64,4 +64,4 @@ def test_leaf_of_an_older_batch_has_no_salt_and_shares_the_batch_author():
     ],
 )
 def test_json_option_returns_arrays_and_objects_as_values(text, value):
-    assert shown(MetadataFields(json=True), text) == [f'{{"id":1,"message":{value}}}']
+    assert rendered_lines(MetadataFields(json=True), text) == [f'{{"id":1,"message":{value}}}']

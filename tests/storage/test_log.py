@@ -145,7 +145,7 @@ def test_oversized_batch_is_refused_and_nothing_is_stored(monkeypatch):
 # --- durable and committed positions ------------------------------------------------------
 
 
-def test_last_good_includes_batches_after_damage():
+def test_last_valid_head_includes_batches_after_damage():
     disk, log = filled()
     end = log.head
     assert log.last_valid_head == end

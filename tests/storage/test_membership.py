@@ -144,7 +144,7 @@ def test_header_must_repeat_the_latest_membership(rest):
 ONE, TWO, THREE = (list_of_nodes(number) for number in (1, 2, 3))
 
 
-def three_lists():
+def log_with_three_memberships():
     """Return a log in which each of three memberships is followed by several segments."""
     disk, log = new_log()
     assert log.members is None
@@ -157,7 +157,7 @@ def three_lists():
 
 
 def test_latest_membership_is_known_after_open():
-    disk, log = three_lists()
+    disk, log = log_with_three_memberships()
     log.close()
     files = everything(disk)
     names = sorted(path for path in files if path.startswith(SEGMENTS))
@@ -185,7 +185,7 @@ def test_latest_membership_is_found_when_the_whole_last_file_is_torn():
 
 
 def test_repair_restores_a_damaged_membership():
-    disk, log = three_lists()
+    disk, log = log_with_three_memberships()
     log.close()
     original = Original(everything(disk))
     lost = next(each for each in original.batches if b'"number":3' in original.content(each))

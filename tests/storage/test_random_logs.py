@@ -26,7 +26,7 @@ from tests.storage.logs import (
 MESSAGES = ("", "text", '"\\\n{"id":7,', ',"keys":{', "\n" * 90, "x" * 800)
 
 
-def let_limits_be_met(random, monkeypatch):
+def shrink_limits(random, monkeypatch):
     """Shrink the read and index sizes, so that small batches exceed them."""
     spacing = random.choice((1, 500, 4000))
     for module in (segments, writer):
@@ -52,7 +52,7 @@ def write(log, random):
         if not count:
             append(log, time_ms=time_ms)
             continue
-        ids = [EntryId(log.head.last_id + 1 + place) for place in range(count)]
+        ids = [EntryId(log.head.last_id + 1 + index) for index in range(count)]
         keys = {id_: f'"{id_}" \u2028' for id_ in ids if random.random() < 0.3}
         append(log, *random.choices(MESSAGES, k=count), time_ms=time_ms, keys=keys)
     log.sync()
@@ -66,11 +66,11 @@ def check(log, original, random, *, frame_bytes=0):
     """
     heads, last_id = original.heads, original.head.last_id
     assert (log.head, log.durable, log.last_valid_head, log.damage) == (*[original.head] * 3, ())
-    assert log.members == newest_list(original)
+    assert log.members == latest_membership(original)
     one = random.choice(heads)
-    stranger = Head(one.epoch, one.last_id, bytes(31) + b"\1")
-    assert not log.contains(stranger)
-    assert log.read_batches(stranger, through=last_id, size_max=900) is None
+    foreign_head = Head(one.epoch, one.last_id, bytes(31) + b"\1")
+    assert not log.contains(foreign_head)
+    assert log.read_batches(foreign_head, through=last_id, size_max=900) is None
     assert not log.contains(Head(one.epoch, EntryId(one.last_id + 1), one.hash))
     for at, head in enumerate(heads):
         assert log.contains(head)
@@ -150,13 +150,13 @@ def check_files(log, original, random):
         for one in original.batches:
             if one.span.first_id <= one.span.last_id <= committed:
                 parts[one.path] = original.files[one.path][: one.span.stop]
-        told = [log.read_segment(one.first_id, 0, one.end.offset) for one in found]
-        assert told == [parts[path] for path in sorted(parts)]
+        contents = [log.read_segment(one.first_id, 0, one.end.offset) for one in found]
+        assert contents == [parts[path] for path in sorted(parts)]
         assert all(one.is_sealed for one in found[:-1])
         assert not found or found[-1].end.head.last_id == min(committed, ends[-1])
 
 
-def newest_list(original):
+def latest_membership(original):
     """Return the latest membership. `append` numbers them from 1."""
     trailers = (
         original.files[batch.path][batch.span.entries_stop : batch.span.stop]
@@ -170,7 +170,7 @@ def newest_list(original):
 def test_lookups_agree_with_the_written_batches(seed, monkeypatch):
     """Check after writing, reopening, replicating and truncating."""
     random = Random(seed)
-    let_limits_be_met(random, monkeypatch)
+    shrink_limits(random, monkeypatch)
     disk, size = SimFilesystem(random), random.choice((700, 2000, 10_000))
     log = open_log(disk, segment_bytes_max=size)
     for _ in range(2):
@@ -194,7 +194,9 @@ def test_lookups_agree_with_the_written_batches(seed, monkeypatch):
     for head in reversed(original.heads):
         log.truncate(head)
         left = Original(everything(disk))
-        assert (log.head, log.members) == (left.head, newest_list(left)) == (head, log.members)
+        assert (
+            (log.head, log.members) == (left.head, latest_membership(left)) == (head, log.members)
+        )
         log.close()
         log = open_log(disk, segment_bytes_max=size)
-        assert (log.head, log.members, log.damage) == (head, newest_list(left), ())
+        assert (log.head, log.members, log.damage) == (head, latest_membership(left), ())

@@ -67,7 +67,7 @@ def test_minimum_trailer_size_matches_the_shortest_encoded_trailer():
 # --- the fast path for small pages gives the same result as a stream, or None -------------
 
 
-def at_hand(log, first, last=None):
+def read_page(log, first, last=None):
     return log.reader(EntryId(first), EntryId(last or first)).try_read_page()
 
 
@@ -92,23 +92,23 @@ def test_fast_path_declines_missing_or_unverified_entries():
     disk, log = new_log()
     append_durably(log, "x" * 1000)  # seals
     append_durably(log, "two")
-    assert at_hand(log, 1) is not None
-    assert at_hand(log, 2) is not None
-    assert at_hand(log, 1, 2) is at_hand(log, 2, 3) is at_hand(log, 3) is None
+    assert read_page(log, 1) is not None
+    assert read_page(log, 2) is not None
+    assert read_page(log, 1, 2) is read_page(log, 2, 3) is read_page(log, 3) is None
     log.close()
     log = open_log(disk)
-    assert at_hand(log, 1) is None
+    assert read_page(log, 1) is None
     read(log, 1, 1)
-    assert at_hand(log, 1) is not None
+    assert read_page(log, 1) is not None
 
 
 def test_fast_path_declines_a_page_that_needs_a_large_read():
     log = long_log()
     append_durably(log, *["x" * 1000] * 200)
-    assert at_hand(log, 1, 200) is not None
+    assert read_page(log, 1, 200) is not None
     append_durably(log, *["x" * 1000] * 300)
-    assert at_hand(log, 201, 500) is None
-    assert at_hand(log, 201, 400) is not None
+    assert read_page(log, 201, 500) is None
+    assert read_page(log, 201, 400) is not None
 
 
 def test_fast_path_reads_at_the_estimated_offset_and_at_the_batch_end():
@@ -124,8 +124,8 @@ def test_fast_path_declines_data_corrupted_after_verification():
     disk = SimFilesystem(Random(0))
     append_durably(open_log(disk), "one", "two", "three")
     [content] = files_of(disk).values()
-    for place in range(len(content)):
-        page = Content(content[:place] + b"~" + content[place + 1 :]).page(1, 3, of=3)
+    for offset in range(len(content)):
+        page = Content(content[:offset] + b"~" + content[offset + 1 :]).page(1, 3, of=3)
         assert page is None or page.lines.count(b"\n") == 3
     for good, bad in ((b'"id":2', b'"ix":2'), (b'"batch"', b'"botch"')):
         assert Content(content.replace(good, bad)).page(2, 2, of=3) is None
@@ -152,16 +152,16 @@ def test_active_segment_keeps_its_index_when_others_are_evicted(monkeypatch):
     assert not log._segment_set.segments[-1].is_sealed
     read(log, 1, 1)
     read(log, last, last)
-    assert at_hand(log, 1) is None, "its index was evicted"
+    assert read_page(log, 1) is None, "its index was evicted"
     read(log, 1, 1)
-    assert at_hand(log, last) is not None, "the active segment must keep its index"
+    assert read_page(log, last) is not None, "the active segment must keep its index"
 
 
 # --- the cache of open files --------------------------------------------------------------
 
 
 def ends_of_batches(log, count):
-    return [append_durably(log, f"message {place}" + "x" * 200) for place in range(count)]
+    return [append_durably(log, f"message {offset}" + "x" * 200) for offset in range(count)]
 
 
 def is_open(file):
@@ -178,24 +178,24 @@ def test_open_files_are_limited_and_the_least_recently_used_is_closed(monkeypatc
     log = long_log(300)
     ends_of_batches(log, 5)
     first, _, third = log._segment_set.segments[:3]
-    for place in (1, 2, 1, 3):
-        assert at_hand(log, place) is not None
+    for offset in (1, 2, 1, 3):
+        assert read_page(log, offset) is not None
     files = log._segment_set.open_files
     assert set(files._idle) == {first, third}
     monkeypatch.setattr(files, "_open", None)  # any further open fails
-    for place in (1, 3, 3):
-        assert at_hand(log, place) is not None
+    for offset in (1, 3, 3):
+        assert read_page(log, offset) is not None
 
 
 def test_truncated_segment_is_closed_and_no_longer_read():
     log = long_log()
     first, *_ = ends_of_batches(log, 3)
-    assert at_hand(log, 3) is not None
+    assert read_page(log, 3) is not None
     log.truncate(first)
     assert len(log._segment_set.open_files) == 0
     head = append_durably(log, "another")
     assert read(log, 2) == b'{"id":2,"message":"another"}\n'
-    assert at_hand(log, 2) == Page(read(log, 2), head.hash)
+    assert read_page(log, 2) == Page(read(log, 2), head.hash)
 
 
 def test_cached_file_closes_with_its_log_or_segment_unless_it_is_in_use(tmp_path):
@@ -212,7 +212,7 @@ def test_cached_file_closes_with_its_log_or_segment_unless_it_is_in_use(tmp_path
     files.release(segment, taken)
     assert not is_open(taken)
     ends_of_batches(log, 1)
-    assert at_hand(log, 1) is not None
+    assert read_page(log, 1) is not None
     [idle] = files._idle.values()
     log.close()
     assert not is_open(idle)
@@ -225,7 +225,7 @@ def test_fast_path_declines_a_file_that_cannot_be_opened():
     log = long_log()
     append_durably(log, "one")
     log._segment_set.open_files = OpenFileCache(refuse)
-    assert at_hand(log, 1) is None
+    assert read_page(log, 1) is None
 
 
 # --- times --------------------------------------------------------------------------------
@@ -240,8 +240,8 @@ def test_time_lookup_in_an_empty_log_returns_the_next_id():
 
 def test_time_lookup_never_trusts_corrupt_data():
     disk, log = new_log(segment_bytes_max=1500)
-    for place in range(30):
-        append(log, "x" * 50, time_ms=TIME_MS + place)
+    for offset in range(30):
+        append(log, "x" * 50, time_ms=TIME_MS + offset)
     log.sync()
     log.close()
     original = Original(everything(disk))
@@ -251,12 +251,12 @@ def test_time_lookup_never_trusts_corrupt_data():
     corrupt = bytearray(original.files[path])
     corrupt[at] ^= 1
     log = open_log(disk_with({**original.files, path: bytes(corrupt)}))
-    asked = parse_time(batch.span.time)
+    time_ms = parse_time(batch.span.time)
     with pytest.raises(DamagedLogError):
-        log.first_id_since(asked)
+        log.first_id_since(time_ms)
     assert log.damage[0].first_id == batch.span.first_id
-    assert log.first_id_since(asked - 1) == batch.span.first_id - 1
-    assert log.first_id_since(asked) == batch.span.first_id  # the corruption comes later
+    assert log.first_id_since(time_ms - 1) == batch.span.first_id - 1
+    assert log.first_id_since(time_ms) == batch.span.first_id  # the corruption comes later
     with pytest.raises(DamagedLogError, match="damaged range"):
         log.end_of_batch(batch.span.first_id)
 
@@ -292,8 +292,8 @@ def _small_reads(monkeypatch):
 
 def test_time_and_key_lookups_read_only_one_segment(reads):
     disk, log = new_log(segment_bytes_max=10_000)
-    for place in range(100):
-        append(log, "x" * 700, time_ms=TIME_MS + place)
+    for offset in range(100):
+        append(log, "x" * 700, time_ms=TIME_MS + offset)
     log.sync()
     log.close()
     assert len(files_of(disk)) > 8

@@ -264,7 +264,7 @@ def test_header_and_trailer_longer_than_one_read_are_read_completely():
     append_durably(log, members=list_of_nodes(1, *(f"node-{number}" for number in range(99))))
     for _ in range(2):
         first = log.head.last_id + 1
-        keys = {EntryId(first + place): f"{place:0255d}" for place in range(50)}
+        keys = {EntryId(first + index): f"{index:0255d}" for index in range(50)}
         append_durably(log, *["x"] * 50, keys=keys)
     log.close()
     again = open_log(disk)
@@ -428,7 +428,7 @@ def test_empty_log_starts_at_the_first_replicated_batch():
     assert open_log(disk).head == GENESIS
 
 
-def test_giving_up_a_corrupt_first_segment_keeps_the_later_ones():
+def test_quarantining_a_corrupt_first_segment_keeps_the_later_ones():
     spoiled = changed(ORIGINAL.files, FIRST, b"!" + ORIGINAL.files[FIRST][1:])
     _, missing = without_first(1)
     disk, log = opened(spoiled)

@@ -67,13 +67,13 @@ def extent(log):
     return ORIGINAL.heads.index(log.head), -missing_id(log)
 
 
-def whole_again(disk, log):
+def assert_fully_repaired(disk, log):
     assert (log.head, log.durable, log.damage) == (END, END, ())
     assert files_of(disk) == segments(ORIGINAL.files)
     assert read(log) == ORIGINAL.lines(END.last_id)
 
 
-def another_way():
+def diverged_log():
     """Return a diverged log of the same size, in which every message differs."""
     disk, log = new_log()
     for messages in texts(*MIXED):
@@ -82,12 +82,12 @@ def another_way():
     return Original(everything(disk))
 
 
-FOREIGN = another_way()
+FOREIGN = diverged_log()
 
 Kinds = dict[str, list[Files]]
 
 
-def spoiled():
+def damaged_copies():
     """Return copies of the original with each kind of damage caused by disks or operators."""
     files, paths, kinds = ORIGINAL.files, ORIGINAL.segments, Kinds()
 
@@ -124,7 +124,7 @@ def spoiled():
     return kinds
 
 
-SPOILED = spoiled()
+SPOILED = damaged_copies()
 UNHARMED = ("junk behind", "last batch twice")
 """Bytes after the end of the log were never acknowledged, so recovery truncates them."""
 
@@ -143,7 +143,7 @@ def test_every_kind_of_damage_is_reported_and_fully_repaired():
             if kind == "of another log":
                 continue  # an operator must choose between diverged logs
             repaired(log)
-            whole_again(disk, log)
+            assert_fully_repaired(disk, log)
             kept = b"".join(files_of(disk, QUARANTINE).values())
             for path in ORIGINAL.segments if kind in ("bit flip", "hole") else ():
                 pairs = zip(files[path], ORIGINAL.files[path], strict=True)
@@ -185,7 +185,7 @@ def test_repair_refuses_data_that_does_not_fit_the_chain_and_changes_nothing():
         if damage[0].last_id is not None:
             log.repair(damage[0], ORIGINAL.payload(damage[0].before, END.last_id))
         repaired(log)
-        whole_again(disk, log)
+        assert_fully_repaired(disk, log)
 
 
 def test_only_the_preceding_segment_can_be_restored_before_the_log_start():
@@ -222,18 +222,18 @@ def test_damaged_tail_can_be_repaired_in_parts():
             next_ = ORIGINAL.batches[ORIGINAL.heads.index(log.head)]
             assert log.repair(log.damage[0], ORIGINAL.content(next_)) == expected
             assert bool(log.damage) == (expected != END)
-        whole_again(disk, log)
+        assert_fully_repaired(disk, log)
 
 
 def test_repair_refuses_a_range_that_is_not_damaged():
     disk, log = opened(ORIGINAL.files)
     batch = ORIGINAL.batches[2]
-    stranger = Damage(
+    unknown_damage = Damage(
         batch.before, batch.span.last_id, batch.segment, batch.span.start, "", batch.span.last_id
     )
     with pytest.raises(StorageError):
-        log.repair(stranger, ORIGINAL.payload(batch.before, batch.span.last_id))
-    whole_again(disk, log)
+        log.repair(unknown_damage, ORIGINAL.payload(batch.before, batch.span.last_id))
+    assert_fully_repaired(disk, log)
 
 
 def test_crash_during_a_repair_leaves_the_range_damaged_or_repaired():
@@ -264,14 +264,14 @@ def test_crash_during_a_repair_leaves_the_range_damaged_or_repaired():
             log = open_log(disk)
             assert read_what_is_good(log) == lines, f"died in call {call}"
             repaired(log)
-            whole_again(disk, log)
+            assert_fully_repaired(disk, log)
     assert died > 8 * len(cases)
 
 
 # --- damage found at run time -------------------------------------------------------------
 
 
-def rot(disk, at):
+def corrupt_batch(disk, at):
     """Flip a bit in a batch of an open log, and return the head before that batch."""
     batch = ORIGINAL.batches[at]
     disk.flip_bit(batch.path, batch.span.entries_start + 15, 2)
@@ -289,7 +289,7 @@ def chunks(log):
 def test_first_read_of_a_sealed_segment_detects_corruption():
     for at, batch in enumerate(ORIGINAL.batches[:8]):
         disk, log = opened(ORIGINAL.files)
-        before = rot(disk, at)
+        before = corrupt_batch(disk, at)
         assert not log.damage
         lines = []
         with pytest.raises(DamagedLogError, match=batch.segment):
@@ -305,7 +305,7 @@ def test_first_read_of_a_sealed_segment_detects_corruption():
         with pytest.raises(DamagedLogError):
             log.append_batches([])
         repaired(log)
-        whole_again(disk, log)
+        assert_fully_repaired(disk, log)
         append_durably(log, "and on")
 
 
@@ -320,7 +320,7 @@ def test_every_kind_of_read_detects_corruption():
     ]
     for way in ways:
         disk, log = opened(ORIGINAL.files)
-        rot(disk, 8)
+        corrupt_batch(disk, 8)
         with pytest.raises(DamagedLogError, match=batch.segment):
             way(log)
         assert log.head == batch.before
@@ -333,15 +333,15 @@ def test_deleted_segment_is_damage_and_can_be_repaired():
         read(log)
     assert log.damage[0].segment in ORIGINAL.segments[1]
     repaired(log)
-    whole_again(disk, log)
+    assert_fully_repaired(disk, log)
 
 
 def test_corruption_in_two_segments_is_repaired_in_either_order():
     for first, second in ((1, 5), (5, 1), (1, 3), (3, 1)):
         disk, log = opened(ORIGINAL.files)
-        rot(disk, first)
+        corrupt_batch(disk, first)
         read_what_is_good(log)
-        rot(disk, second)
+        corrupt_batch(disk, second)
         for _ in range(4):
             log.scrub_next()
         # Nothing after the damage is served, so the later corruption is not found yet.
@@ -353,7 +353,7 @@ def test_corruption_in_two_segments_is_repaired_in_either_order():
         repaired(log)
         read_what_is_good(log)
         repaired(log)
-        whole_again(disk, log)
+        assert_fully_repaired(disk, log)
 
 
 def test_adjacent_damaged_ranges_are_repaired_together_once_the_disk_has_space():
@@ -362,9 +362,9 @@ def test_adjacent_damaged_ranges_are_repaired_together_once_the_disk_has_space()
     filesystem = FaultyFilesystem(disk)
     log = open_log(filesystem)
     assert ORIGINAL.batches[6].path != ORIGINAL.batches[7].path
-    rot(disk, 7)
+    corrupt_batch(disk, 7)
     read_what_is_good(log)
-    before = rot(disk, 6)
+    before = corrupt_batch(disk, 6)
     while len(log.damage) < 2:
         log.scrub_next()
     with pytest.raises(BadBatch):
@@ -381,7 +381,7 @@ def test_adjacent_damaged_ranges_are_repaired_together_once_the_disk_has_space()
             assert files_of(disk, QUARANTINE) == {}, "no copies are left"
     filesystem.choose = never
     repaired(log)
-    whole_again(disk, log)
+    assert_fully_repaired(disk, log)
     assert len(files_of(disk, QUARANTINE)) == 2, "of either segment"
 
 
@@ -390,9 +390,9 @@ def test_scrubber_finds_corruption_in_previously_verified_data():
         disk, log = opened(ORIGINAL.files)
         assert read(log) == ORIGINAL.lines(END.last_id)
         assert [log.scrub_next() for _ in range(5)] == [None] * 5
-        before = rot(disk, at)
+        before = corrupt_batch(disk, at)
         found = [damage for damage in (log.scrub_next() for _ in range(4)) if damage is not None]
         assert log.damage == tuple(found)
         assert found[0].before == before == log.head
         repaired(log)
-        whole_again(disk, log)
+        assert_fully_repaired(disk, log)

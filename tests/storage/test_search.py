@@ -43,11 +43,11 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
             if first <= entry_id <= last and entry_id in (among or ids)
             if by in {None, author} and fold(text or "") in fold(message)
         ]
-        found, terms = [], SearchFilter(by, text, ignores_case=fold is not str)
+        found, search_filter = [], SearchFilter(by, text, ignores_case=fold is not str)
         while first <= last:
             remaining = among and [entry_id for entry_id in among if entry_id >= first]
-            lines, done = log.scan(first, last, terms, remaining)
+            lines, done = log.scan(first, last, search_filter, remaining)
             found += map(json.loads, lines.splitlines())
             first = done + 1
-        assert found == expected, terms
+        assert found == expected, search_filter
     log.close()

@@ -107,13 +107,13 @@ def test_verifier_is_short_and_does_not_import_replog(tmp_path):
     (tmp_path / "verifier.py").write_text(VERIFIER)
     paths = sorted(map(str, (GOOD / "segments").glob("*.ndjson")))
     command = [sys.executable, "-I", str(tmp_path / "verifier.py")]
-    told = run([*command, *reversed(paths)])
-    assert told.stdout.startswith("ok up to entry 8, head ")
-    assert (told.returncode, told.stderr) == (0, "")
-    told = run([*command, paths[0], *paths[2:]])
-    assert (told.returncode, told.stdout) == (1, "")
-    assert "from id 4 on" in told.stderr
-    assert "Traceback" not in told.stderr
+    output = run([*command, *reversed(paths)])
+    assert output.stdout.startswith("ok up to entry 8, head ")
+    assert (output.returncode, output.stderr) == (0, "")
+    output = run([*command, paths[0], *paths[2:]])
+    assert (output.returncode, output.stdout) == (1, "")
+    assert "from id 4 on" in output.stderr
+    assert "Traceback" not in output.stderr
 
 
 def test_the_verifier_accepts_good_logs_and_prints_their_heads(verify):
@@ -164,7 +164,7 @@ def test_documented_shell_commands_give_the_documented_output(tmp_path):
         assert tool in command
         if shutil.which(tool.split()[0]) is None:
             continue  # jq is often not installed
-        told = run(["sh", "-c", command], tmp_path)
-        assert (told.returncode, told.stderr) == (0, ""), command
-        assert output in told.stdout
-        assert bool(output) == bool(told.stdout)
+        printed = run(["sh", "-c", command], tmp_path)
+        assert (printed.returncode, printed.stderr) == (0, ""), command
+        assert output in printed.stdout
+        assert bool(output) == bool(printed.stdout)

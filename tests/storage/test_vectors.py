@@ -62,8 +62,8 @@ def test_frozen_log_parses_to_the_expected_entries(name):
             )
         head, last_time = run.stop.head, run.stop.time
     assert found == expected["batches"]
-    told = {"epoch": head.epoch, "last_id": head.last_id, "hash": head.hash.hex()}
-    assert told == expected["head"]
+    actual = {"epoch": head.epoch, "last_id": head.last_id, "hash": head.hash.hex()}
+    assert actual == expected["head"]
 
 
 @pytest.mark.parametrize("name", [name for name in GOOD if name != "members"])

@@ -108,9 +108,9 @@ def sealed(line):
 LINES = Path(__file__).with_name("link-1.jsonl").read_bytes().splitlines()
 """One message of each type, as encoded by version 1 of the link protocol."""
 
-SAID = [decode(sealed(b"o" + line)) for line in LINES]
-PASSING = [one for one in SAID if isinstance(one, wire.PRIORITY_MESSAGES)]
-IN_ORDER = [one for one in SAID if one not in PASSING]
+MESSAGES_OF_VERSION_1 = [decode(sealed(b"o" + line)) for line in LINES]
+PASSING = [one for one in MESSAGES_OF_VERSION_1 if isinstance(one, wire.PRIORITY_MESSAGES)]
+IN_ORDER = [one for one in MESSAGES_OF_VERSION_1 if one not in PASSING]
 
 
 def test_examples_cover_every_message_type():
@@ -142,10 +142,10 @@ def test_checksum_detects_a_lost_duplicated_or_reordered_frame():
             frames[: lost + 1] + frames[lost:],
             [*frames[:lost], frames[lost + 1], frames[lost]],
         ):
-            told = []
+            decoded = []
             with pytest.raises(WireError):
-                told.extend(map(wire.Codec().decode, arrived))
-            assert told == IN_ORDER[: len(told)]
+                decoded.extend(map(wire.Codec().decode, arrived))
+            assert decoded == IN_ORDER[: len(decoded)]
 
 
 def test_heartbeats_and_acknowledgements_may_overtake_other_frames():
@@ -272,16 +272,16 @@ def without_payload(message):
 
 @each("side", SIDES)
 async def test_corrupt_stream_yields_only_a_prefix_of_the_sent_messages(side):
-    said, codec = list(SIDES[side]), wire.Codec()
-    data = b"".join(part for message in said for part in _fragment_frame(codec.encode(message)))
-    assert received(data) == said
-    expected = [without_payload(message) for message in said]
+    messages, codec = list(SIDES[side]), wire.Codec()
+    data = b"".join(part for message in messages for part in _fragment_frame(codec.encode(message)))
+    assert received(data) == messages
+    expected = [without_payload(message) for message in messages]
     harmless = 0
-    for place in range(len(data)):
+    for offset in range(len(data)):
         changed = bytearray(data)
-        changed[place] ^= 1 << place % 8
-        told = [without_payload(message) for message in received(bytes(changed))]
-        assert told == expected[: len(told)], f"bit {place % 8} of byte {place}"
-        harmless += len(told) == len(said)
-    payload = sum(len(each.payload) for each in said if isinstance(each, Batches))
+        changed[offset] ^= 1 << offset % 8
+        decoded = [without_payload(message) for message in received(bytes(changed))]
+        assert decoded == expected[: len(decoded)], f"bit {offset % 8} of byte {offset}"
+        harmless += len(decoded) == len(messages)
+    payload = sum(len(each.payload) for each in messages if isinstance(each, Batches))
     assert harmless <= payload, "any corruption outside a payload stops decoding"

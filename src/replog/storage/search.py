@@ -152,7 +152,7 @@ def _containing(lines: bytes, text: str) -> bytes:
     Messages are stored as canonical JSON, so each match contains the encoded text.
     """
     encoded = encode_message(text)[1:-1]
-    found = _lines_with(encoded, lines, searched=lines)
+    found = _lines_containing(encoded, lines, searched=lines)
     if _may_be_false_match(encoded, found):
         matches = [text in entry.message for entry in _decode_entries(found)]
         return b"".join(compress(BytesIO(found), matches))
@@ -165,7 +165,7 @@ def _containing_ignoring_case(lines: bytes, text: str) -> bytes:
     non_ascii = "" if lines.isascii() else lines.translate(None, _ASCII).decode()
     if non_ascii == non_ascii.casefold():  # Then `lower` folds the lines, and is ten times faster.
         lowered = lines.lower()
-        found = _lines_with(encoded, lines, searched=lowered)
+        found = _lines_containing(encoded, lines, searched=lowered)
         if not found or not _may_be_false_match(encoded, lowered):
             return found
         lines = found
@@ -173,7 +173,7 @@ def _containing_ignoring_case(lines: bytes, text: str) -> bytes:
     return b"".join(compress(BytesIO(lines), matches))
 
 
-def _lines_with(encoded: bytes, lines: bytes, *, searched: bytes) -> bytes:
+def _lines_containing(encoded: bytes, lines: bytes, *, searched: bytes) -> bytes:
     """Return the lines for which `searched`, which has the same offsets, contains `encoded`."""
     matches, stop = list[bytes](), 0
     while len(matches) < FEW_MATCHES:

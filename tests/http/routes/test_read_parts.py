@@ -7,7 +7,7 @@ import zlib
 import pytest
 
 from replog.core.types import EntryId
-from replog.node.status import ReadConsistency
+from replog.node.status import ReadRequirements
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.server_pool import PooledServer
@@ -364,10 +364,10 @@ def test_etag_matches_in_any_coding_that_the_client_accepts(master):
 def test_consistency_parameters_reach_the_node(secondary, path):
     fill(secondary, 2)
     for query, freshness in [
-        ("", ReadConsistency()),
-        ("min_id=2", ReadConsistency(EntryId(2), timeout_s=10.0)),
-        ("level=master&timeout=0.5", ReadConsistency(is_linearizable=True, timeout_s=0.5)),
-        ("max_lag_ms=250&timeout=0", ReadConsistency(max_lag_s=0.25, timeout_s=0.0)),
+        ("", ReadRequirements()),
+        ("min_id=2", ReadRequirements(EntryId(2), timeout_s=10.0)),
+        ("level=master&timeout=0.5", ReadRequirements(is_linearizable=True, timeout_s=0.5)),
+        ("max_lag_ms=250&timeout=0", ReadRequirements(max_lag_s=0.25, timeout_s=0.0)),
     ]:
         assert get(secondary, f"{path}?{query}").status == 200
         assert secondary.node.freshness[-1] == freshness

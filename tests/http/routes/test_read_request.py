@@ -16,7 +16,7 @@ from replog.http.routes.read_request import (
     parse_read,
     parse_read_headers,
 )
-from replog.node.status import DEFAULT_CONSISTENCY, ReadConsistency
+from replog.node.status import NO_READ_REQUIREMENTS, ReadRequirements
 from tests.http.each import each
 
 
@@ -33,7 +33,7 @@ def parse_consistency(query):
 
 def test_empty_query_selects_the_whole_log():
     assert parse_read(b"") is WHOLE_LOG_REQUEST
-    assert parse_consistency(b"") is DEFAULT_CONSISTENCY
+    assert parse_consistency(b"") is NO_READ_REQUIREMENTS
 
 
 def _parse_since(text):
@@ -147,21 +147,21 @@ def test_seconds_are_json_numbers_for_reads_and_appends(text, value):
 def test_next_page_link_is_a_valid_request():
     link = parse_read(b"limit=1&min_id=1&timeout=1e%2B2").next_link(2).decode()
     query = link[link.index("?") + 1 : link.index(">")].encode()
-    assert parse_read(query).consistency == ReadConsistency(EntryId(1), timeout_s=100.0)
+    assert parse_read(query).consistency == ReadRequirements(EntryId(1), timeout_s=100.0)
 
 
 def test_read_without_consistency_parameters_does_not_wait():
-    assert parse_read(b"timeout=3").consistency is DEFAULT_CONSISTENCY
-    assert parse_read(b"level=committed").consistency is DEFAULT_CONSISTENCY
+    assert parse_read(b"timeout=3").consistency is NO_READ_REQUIREMENTS
+    assert parse_read(b"level=committed").consistency is NO_READ_REQUIREMENTS
 
 
 def test_consistency_parameters_are_parsed_into_freshness():
-    assert parse_read(b"min_id=7").consistency == ReadConsistency(EntryId(7), timeout_s=10.0)
-    assert parse_read(b"max_lag_ms=1500&timeout=0").consistency == ReadConsistency(
+    assert parse_read(b"min_id=7").consistency == ReadRequirements(EntryId(7), timeout_s=10.0)
+    assert parse_read(b"max_lag_ms=1500&timeout=0").consistency == ReadRequirements(
         max_lag_s=1.5, timeout_s=0.0
     )
     assert parse_consistency(b"min_id=7&timeout=935.9707244882246").timeout_s == 935.9707244882246
-    assert parse_consistency(b"level=master&timeout=2.5") == ReadConsistency(
+    assert parse_consistency(b"level=master&timeout=2.5") == ReadRequirements(
         is_linearizable=True, timeout_s=2.5
     )
     with pytest.raises(HttpError, match='"from" is unknown'):

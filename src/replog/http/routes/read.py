@@ -47,7 +47,7 @@ from replog.http.server.parser import Headers, RequestHead
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
 from replog.node.search import Search
-from replog.node.status import ReadConsistency, ReadPoint
+from replog.node.status import ReadPoint, ReadRequirements
 from replog.storage.format import last_entry_id
 from replog.storage.topic_index import EVERY_ENTRY
 
@@ -304,7 +304,7 @@ class ReadRoutes:
             return _MatchRange(first, last, None)
         return _MatchRange(first, *await topics.page_bounds(topic, first, last, request.limit))
 
-    async def _wait_for_read_point(self, consistency: ReadConsistency) -> ReadPoint:
+    async def _wait_for_read_point(self, consistency: ReadRequirements) -> ReadPoint:
         """Wait until the read's consistency requirements are met, and return its read point.
 
         Raises:

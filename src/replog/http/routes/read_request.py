@@ -27,7 +27,7 @@ from replog.http.problems import (
 )
 from replog.http.responses import LOGS_PATH, LOGS_PATH_PREFIX
 from replog.http.routes.append_options import why_topic_is_invalid
-from replog.node.status import DEFAULT_CONSISTENCY, ReadConsistency
+from replog.node.status import NO_READ_REQUIREMENTS, ReadRequirements
 from replog.storage.entry_metadata import MERKLE_LEAF_FIELDS, TOPIC_ONLY, MetadataFields
 from replog.storage.format import TOPIC_BYTES_MAX
 from replog.storage.search import SearchFilter
@@ -311,7 +311,7 @@ class ReadRequest:
     last: int | None = None
     since_ms: int | None = None
     wait_s: float | None = None
-    consistency: ReadConsistency = DEFAULT_CONSISTENCY
+    consistency: ReadRequirements = NO_READ_REQUIREMENTS
     next_link_query: str = ""
     is_single_entry: bool = False
     topic: str | None = None
@@ -327,7 +327,7 @@ class ReadRequest:
     @property
     def can_skip_waiting(self) -> bool:
         others = (self.wait_s, self.since_ms, self.until_ms, self.topic, self.search)
-        return self.consistency is DEFAULT_CONSISTENCY and others == (None, None, None, None, None)
+        return self.consistency is NO_READ_REQUIREMENTS and others == (None, None, None, None, None)
 
     def next_link(self, first: int) -> bytes:
         """Return the `Link` header (RFC 8288) for the page that starts at `first`.
@@ -410,9 +410,9 @@ def parse_read(query: bytes) -> ReadRequest:
     )
 
 
-def _parse_consistency(params: Mapping[str, str]) -> ReadConsistency:
+def _parse_consistency(params: Mapping[str, str]) -> ReadRequirements:
     if _CONSISTENCY_PARAMETER_NAMES.isdisjoint(params):  # the common case
-        return DEFAULT_CONSISTENCY
+        return NO_READ_REQUIREMENTS
     min_id, max_lag_ms, timeout_s = (
         _MIN_ID_PARAMETER(params),
         _MAX_LAG_PARAMETER(params),
@@ -420,8 +420,8 @@ def _parse_consistency(params: Mapping[str, str]) -> ReadConsistency:
     )
     is_linearizable = _LEVEL_PARAMETER(params) == "master"
     if min_id is None and max_lag_ms is None and not is_linearizable:
-        return DEFAULT_CONSISTENCY
-    return ReadConsistency(
+        return NO_READ_REQUIREMENTS
+    return ReadRequirements(
         EntryId(min_id or 0),
         is_linearizable=is_linearizable,
         max_lag_s=None if max_lag_ms is None else max_lag_ms / 1000,
