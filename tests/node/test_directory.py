@@ -42,7 +42,7 @@ async def test_master_warns_when_started_with_fewer_secondaries(nodes, caplog):
         await master.stored("here")
         await nodes.stop("master")
         messages = [line.getMessage() for line in caplog.records if line.levelno == logging.WARNING]
-        return [line for line in messages if "kept on" in line]
+        return [line for line in messages if "replicated on" in line]
 
     urls = [nodes.url(name) for name in ("master", "s1", "s2")]
     for name in ("s1", "s2"):

@@ -118,7 +118,9 @@ def test_failover_cluster_reconnects_after_enabling_tls(
         cluster.start(S2)
         others = [node for name, node in cluster.node.items() if name != S2]
         wait_until(
-            lambda: any("its certificate is not trusted" in node.output() for node in others),
+            lambda: any(
+                "the peer's TLS certificate is not trusted" in node.output() for node in others
+            ),
             "a peer rejects the certificate for another host name and logs the reason",
             explain=cluster.explain,
         )

@@ -126,7 +126,7 @@ def test_lost_quorum_refused_appends_and_truncation_are_logged(tmp_path: Path) -
             stream.write(b'{"id":2,"message":"torn')
         cluster.start(MASTER)
         cluster.start(S1)
-        message = wait_logged(cluster, MASTER, "warning", "cut off: ")
+        message = wait_logged(cluster, MASTER, "warning", "truncated the log (")
         [quarantined] = (cluster.master.data / "quarantine").iterdir()
         assert message.endswith(f": {quarantined}")
         assert quarantined.read_bytes() == b'{"id":2,"message":"torn'

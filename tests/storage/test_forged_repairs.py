@@ -220,7 +220,7 @@ def test_repair_refuses_an_older_epoch_in_place_of_the_marked_batch():
         log,
         damage,
         stale.batch(),
-        "the repair data lacks the batch that was recorded as durable",
+        "the repair data does not contain the last batch that this node recorded as stored",
         disk,
     )
     log.repair(damage, marked)

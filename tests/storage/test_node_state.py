@@ -215,7 +215,7 @@ def test_node_state_is_plain_json_that_older_versions_can_read(json_path):
     )
     assert list(json.loads(text))[-2:] == ["is_loss_unsettled", "check"], "only fields that are set"
     json_path.write_text('{"format": 2, "something": "else"}')
-    with pytest.raises(FormatError, match=r"node\.json says format 2.*newer version"):
+    with pytest.raises(FormatError, match=r"node\.json is written in format 2.*newer version"):
         load(json_path)
 
 

@@ -280,7 +280,7 @@ def test_stray_file_after_damage_is_a_separate_damaged_range():
     first, second = log.damage
     assert (first.before, first.last_id) == (batch.before, batch.span.last_id)
     assert (second.before, second.last_id) == (END, None)
-    assert second.reason == "the segment does not continue the log"
+    assert second.reason == "the segment file does not continue the log from the previous segment"
     assert (log.truncations, files_of(disk)[stray]) == ((), b"stray\n")
 
 

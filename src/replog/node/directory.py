@@ -345,8 +345,8 @@ def load_state(filesystem: Filesystem, path: str) -> StoredNodeState | None:
         raise to_storage_error(error, f"{path} cannot be read") from error
     if holds_segments and (state is None or state.log_id is None):
         raise StorageError(
-            f"{path} holds segments, but {STATE_NAME} has no log id: it was lost, or a restore "
-            "did not finish; move the directory away and start with an empty one"
+            f"{path} holds segments, but {STATE_NAME} has no log id. Either that file was lost, or "
+            "a restore did not finish; move the directory away and start with an empty one"
         )
     return state
 

@@ -34,7 +34,9 @@ class HostMonitor:
         previous, self.problem = self.problem, self._check_disk_hang() or _check_open_file_limit()
         status = None if self.problem is None else self.problem.status
         if previous is not None and previous.status != status:
-            _log.warning("%s: resolved, the node is working normally", previous.status)
+            _log.warning(
+                "the problem %s is resolved, and the node is working normally", previous.status
+            )
         if self.problem is not None and (previous is None or previous.status != status):
             _log.error("%s: %s", status, self.problem.reason)
 

@@ -412,7 +412,7 @@ def parse_trailer(line: bytes) -> Trailer:
     optional_fields = _parse_optional_fields(rest, _TRAILER_FIXED_FIELDS)
     seal = optional_fields.get("seal", False)
     if "seal" in optional_fields and seal is not True:
-        raise LineError('the trailer\'s "seal" is not true')
+        raise LineError('the trailer\'s "seal" field must be true if it is present')
     return Trailer(
         EntryId(int(first)),
         EntryId(int(last)),
@@ -645,7 +645,7 @@ def _parse_keys(
         return NO_KEYS
     raw_keys = optional_fields["keys"]
     if not isinstance(raw_keys, dict):
-        raise LineError('the trailer\'s "keys" is not an object')
+        raise LineError('the "keys" field of the batch trailer is not a JSON object')
     keys: dict[EntryId, str] = {}
     for name, key in raw_keys.items():
         if not _is_number(name) or not first <= int(name) <= last:
@@ -657,7 +657,9 @@ def _parse_keys(
         try:
             size = len(key.encode())
         except UnicodeEncodeError as error:
-            raise LineError(f"the key of entry {name} holds a lone surrogate") from error
+            raise LineError(
+                f"the key of entry {name} is not valid Unicode: it contains a lone surrogate"
+            ) from error
         if size > KEY_BYTES_MAX:
             raise LineError(f"the key of entry {name} is longer than {KEY_BYTES_MAX} bytes")
         keys[EntryId(int(name))] = key
@@ -686,7 +688,7 @@ def _parse_required_fields(
         return (), None
     required_fields = optional_fields["must"]
     if not isinstance(required_fields, dict):
-        raise LineError('the line\'s "must" is not an object')
+        raise LineError('the "must" field of the header or trailer is not a JSON object')
     try:
         members = msgspec.convert(required_fields.get("members"), Members)
         encoded = _encode_members(members)[:-1]

@@ -210,7 +210,7 @@ def _gap_between(
     elif offset == 0:
         reason = "the segment is missing, or has been replaced by a different file"
     else:
-        reason = "the segment ends before its last batch"
+        reason = "the segment file is too short: batches are missing from its end"
     end = before.stop if before else log_start
     return Gap(bounded_damage(end.head, run.start.head.last_id, name, offset, reason), run)
 
@@ -236,7 +236,11 @@ def _find_tail(
         return None
     is_next = file.first_id == end.head.last_id + 1
     is_contiguous = has_run or (is_next and (last is None or last.stop.offset == last.file.size))
-    reason = "the segment does not continue the log" if file.size else "the file is empty"
+    reason = (
+        "the segment file does not continue the log from the previous segment"
+        if file.size
+        else "the file is empty"
+    )
     if (file.name, offset) in faults:
         reason = faults[file.name, offset].reason
     return Tail(file, offset, reason, is_contiguous)
@@ -352,7 +356,11 @@ def survey_segment(file: File, segment: Segment, *, log_id: LogId) -> SegmentSur
                     ),
                 ),
             )
-        reason = result.tail.reason if result.tail else "the segment ends before its last batch"
+        reason = (
+            result.tail.reason
+            if result.tail
+            else "the segment file is too short: batches are missing from its end"
+        )
         name, offset = result.next_name, result.next_offset
         damage.append(bounded_damage(last, end.last_id, name, offset, reason))
     return SegmentSurvey(valid_prefix, tuple(damage))

@@ -134,13 +134,13 @@ class Dialer:
 
 def _describe_dial_error(error: Exception) -> str:
     if isinstance(error, TimeoutError):
-        return f"no answer within {CONNECT_TIMEOUT_S:g} s"
+        return f"the connection attempt timed out after {CONNECT_TIMEOUT_S:g} s"
     if isinstance(error, ConnectionRefusedError):
         return "connection refused: nothing listens there"
     if isinstance(error, socket.gaierror):
-        return f"the name does not resolve: {error.strerror}"
+        return f"the host name cannot be resolved: {error.strerror}"
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate is not trusted: {error.verify_message}"
+        return f"the peer's TLS certificate is not trusted: {error.verify_message}"
     if isinstance(error, UnicodeError):
         return f"the host name is invalid: {error}"
     return f"{type(error).__name__}: {error}"

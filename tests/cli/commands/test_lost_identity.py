@@ -81,7 +81,7 @@ def test_damaged_identity_without_segments_gets_no_restore_advice(data):
 
 def test_newer_format_error_is_not_replaced(data):
     (data / "node.json").write_text('{"format": 99}')
-    assert "says format 99" in last_line(data, "--role", "master")
+    assert "is written in format 99" in last_line(data, "--role", "master")
 
 
 def test_other_errors_are_unchanged_when_the_identity_is_intact(data):
