@@ -51,10 +51,10 @@ async def test_master_warns_when_started_with_fewer_secondaries(nodes, caplog):
     assert await warnings(nodes, "s2", "s1") == []
     [warning_texts] = await warnings(nodes, "s1")
     assert f"on 3 nodes ({', '.join([urls[0], urls[2], urls[1]])})" in warning_texts
-    assert "and is on 2 from now on" in warning_texts
+    assert "is now configured for only 2" in warning_texts
     assert await warnings(nodes, "s1") == []  # the previous start recorded this list
     [warning_texts] = await warnings(nodes)
-    assert f"on 2 nodes ({urls[0]}, {urls[1]}) and is on 1 from now on" in warning_texts
+    assert f"on 2 nodes ({urls[0]}, {urls[1]}), but is now configured for only 1" in warning_texts
 
 
 async def test_secondary_directory_needs_take_over_to_start_as_master(nodes):

@@ -207,7 +207,8 @@ async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
     bench.disk.fails_read_opens = True
     bench.writer.submit(TruncateLog(bench.heads[0]))
     await until(
-        lambda: kinds(bench.events) == [DiskWriteDelayed, TruncateRefused], "the truncation is refused"
+        lambda: kinds(bench.events) == [DiskWriteDelayed, TruncateRefused],
+        "the truncation is refused",
     )
     bench.disk.fails_read_opens = False
     bench.writer.submit(TruncateLog(bench.heads[0]))

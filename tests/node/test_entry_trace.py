@@ -160,7 +160,7 @@ async def test_internal_error_stops_the_node_and_blocks_further_events():
         assert effect != LogMessage(LogLevel.INFO, str(closed(1))), "the planted error"
 
     driver.start(core, perform)
-    with pytest.raises(AssertionError, match="the defect"):
+    with pytest.raises(AssertionError, match="the planted error"):
         driver.handle(closed(1))
     assert len(failures) == 1
     driver.handle(closed(2))

@@ -113,4 +113,4 @@ def test_file_descriptor_exhaustion_and_recovery_are_each_logged_once(caplog):
     assert machine.problem is None
     begins, ends = (record.getMessage() for record in caplog.records)
     assert "new connections are closed without a response" in begins
-    assert ends.startswith("out-of-files: resolved")
+    assert ends.startswith("the problem out-of-files is resolved")

@@ -189,10 +189,10 @@ def reported_times(samples):
 
 def test_event_timestamp_is_stable_when_ticks_are_late():
     """Real time passes between ticks, and ticks arrive late on a busy node."""
-    told = reported_times(
+    reported = reported_times(
         [(100, 10_003), (100, 10_009), (117, 10_180), (300, 12_090), (310, 13_002)]
     )
-    assert set(told) == {"1970-01-01T00:00:09.503Z"}
+    assert set(reported) == {"1970-01-01T00:00:09.503Z"}
 
 
 @pytest.mark.parametrize("set_by_ms", [-3_600_000, CLOCK_JUMP_THRESHOLD_MS + 1, 3_600_000])

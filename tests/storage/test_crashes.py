@@ -160,19 +160,19 @@ def test_crash_during_recovery_does_not_change_the_result():
         def fresh(seed, start=start):
             return disk_with(start, seed)
 
-        told = []
+        acknowledged_heads = []
 
-        def run(disk, told=told):
-            told.clear()
+        def run(disk, acknowledged_heads=acknowledged_heads):
+            acknowledged_heads.clear()
             log = open_log(disk)
-            told.append(log.durable)
+            acknowledged_heads.append(log.durable)
             log.close()
 
         expected = original().heads[10] if torn == whole else acknowledged
         for disk in crashed_disks(run, fresh):
             log = open_log(disk)
             assert (log.head, log.damage) == (expected, ())
-            check(log, told[0] if told else acknowledged)
+            check(log, acknowledged_heads[0] if acknowledged_heads else acknowledged)
             if torn != whole:
                 kept = files_of(disk, QUARANTINE).values()
                 assert torn[original().batches[9].span.start :] in kept
@@ -191,11 +191,11 @@ def test_recovered_head_survives_an_immediate_power_loss():
                 break
         killed(disk)
         log = open_log(disk)
-        told = log.durable
-        assert told == original().heads[at + 1]
+        acknowledged_heads = log.durable
+        assert acknowledged_heads == original().heads[at + 1]
         disk.lose_power()
         log = open_log(disk)
-        assert (log.head, log.damage) == (told, ())
+        assert (log.head, log.damage) == (acknowledged_heads, ())
 
 
 @pytest.mark.slow

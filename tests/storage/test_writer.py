@@ -226,7 +226,7 @@ def test_failed_rollback_is_fatal(kind):
 def test_io_error_while_creating_a_segment_is_fatal():
     _, filesystem, log = faulty()
     filesystem.choose = lambda call: errno.EIO * (call.name == "create")
-    with pytest.raises(SyncFailedError, match=r"making .*ndjson failed .*This node must stop"):
+    with pytest.raises(SyncFailedError, match=r"creating .*ndjson failed .*This node must stop"):
         append(log, "one")
     nothing_more_is_done(filesystem, log)
 

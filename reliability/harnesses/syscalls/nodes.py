@@ -37,7 +37,7 @@ PLAN = ((1, 1), (3, 2), (1, 3), (2, 2), (1, 1), (3, 3), (1, 2))
 
 PENDING_AFTER_S = 2.0
 EXIT_TIMEOUT_S = 1.0
-_FAULT_MESSAGE = re.compile(r"Input/output error|EIO|wrote nothing")
+_FAULT_MESSAGE = re.compile(r"Input/output error|EIO|stored 0 bytes")
 
 
 @dataclass(frozen=True, slots=True)
