@@ -224,7 +224,7 @@ def test_log_without_marks_does_not_pass(tmp_path, left, marks):
     log = Log.open(PosixFilesystem(), str(node), log_id=LogId("0" * 32))
     log.close()
     [notice] = log.warnings
-    words = "marks was lost or cannot be read: how far the log was durable is not known"
+    words = "marks was lost or cannot be read, so the node cannot tell whether entries are missing"
     assert words in notice
     assert "`marks` file, which records the log's end, is missing or unreadable" in result.stderr
     assert verify(node).exit_code == 0, "opening the log has recorded its durable end"
