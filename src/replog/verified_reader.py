@@ -193,7 +193,7 @@ class VerifiedReader:
         Reading starts at the beginning of a file, so batches before the sought id may come first.
 
         Raises:
-            DoesNotVerifyError: the next call asks another node.
+            ChainVerificationError: the next call asks another node.
             replog.TrimmedError: the log no longer has these batches.
         """
         while True:
@@ -235,7 +235,7 @@ class VerifiedReader:
             await self.find_current_node()
 
     def _verify_batches(self, body: bytes, position: _ReadPosition, url: str) -> VerifiedRun:
-        """Return the complete batches in `body`. Raises: DoesNotVerifyError."""
+        """Return the complete batches in `body`. Raises: ChainVerificationError."""
         is_first = position.end.offset == 0 and not position.end.time
         after = start_boundary_of(body) if is_first else position.end
         try:
