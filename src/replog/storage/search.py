@@ -86,12 +86,15 @@ def scan(
     last = min(last, end.head.last_id)
     with parse_errors_as_damage(segment_set, first):
         payload = payload[payload.index(entry_prefix(first)) :]
-        parts = (TRAILER_LINE if search_filter.by is None else _TRAILER).split(payload)
-        lines = b"".join(parts if search_filter.by is None else parts[::2])
+        author = search_filter.by
+        has_author = author is not None and encode_message(author) in payload
+        parts = (_TRAILER if has_author else TRAILER_LINE).split(payload)
+        batches = parts[::2] if has_author else parts
+        lines = b"".join(batches)
         if lines.count(ENTRY_END) != end.head.last_id + 1 - first:
             raise ValueError("entry lines are missing")
-        if search_filter.by is not None:
-            lines = _by_author(parts[::2], parts[1::2], search_filter.by)
+        if author is not None:
+            lines = _by_author(batches, parts[1::2], author) if has_author else b""
         if last < end.head.last_id:
             lines = lines_between(lines, first, last)
         if among is not None and len(among := among[: bisect_right(among, last)]) <= last - first:
