@@ -3,6 +3,9 @@
 msgspec validates and compacts each value. It cannot stop after one value of several, or after a
 number of elements, so `_split_by_brackets` finds the boundaries in those cases. Invalid JSON raises
 `msgspec.DecodeError`, or `RecursionError` if it is nested too deeply.
+
+msgspec holds the GIL while it reads one value: about 40 ms for 16 MiB of typical records, and
+150 ms for 16 MiB of one-digit numbers.
 """
 
 from __future__ import annotations
