@@ -19,5 +19,5 @@ def benchmark_cluster(
     they start five times faster and their shared memory is counted once per node.
     """
     return ProcessCluster(
-        directory, secondaries=secondaries, failover=failover, imports=IS_COLD_START
+        directory, secondaries=secondaries, failover=failover, cold_start=IS_COLD_START
     )

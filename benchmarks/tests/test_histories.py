@@ -31,7 +31,7 @@ def test_generated_history_has_every_outcome_and_reads_by_hash():
 
 def test_benchmark_nodes_import_everything_themselves(tmp_path):
     cluster = benchmark_cluster(tmp_path, secondaries=1)
-    assert [node.imports for node in cluster.node.values()] == [True, True]
+    assert [node.cold_start for node in cluster.node.values()] == [True, True]
 
 
 def test_every_benchmark_starts_its_nodes_with_benchmark_cluster():

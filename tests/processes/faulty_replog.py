@@ -39,15 +39,15 @@ def never_returns(*_: object) -> None:
     time.sleep(600)
 
 
-if FAULT == "the event loop begins":  # an exception here leaves the loop half initialized
+if FAULT == "SIGINT in loop setup":  # an exception here leaves the loop half initialized
     signal.set_wakeup_fd = run_before(send_sigint, signal.set_wakeup_fd)
 
 from replog.__main__ import main  # noqa: E402
 from replog.storage.log import Log  # noqa: E402
 
-if FAULT == "something is dropped":
+if FAULT == "SIGINT in finalizer":
     Log.open = run_before(SignalInFinalizer, Log.open)
-elif FAULT == "a read":
+elif FAULT == "read hangs":
     Log.end_of_batch = never_returns
 
 if __name__ == "__main__":

@@ -112,10 +112,10 @@ class Node:
         *,
         role: str,
         options: Sequence[str] = (),
-        imports: bool = False,
+        cold_start: bool = False,
     ) -> None:
         self.name = name
-        self.imports = imports
+        self.cold_start = cold_start
         self.port = port
         self.role = role
         self.options = tuple(options)
@@ -139,7 +139,7 @@ class Node:
             arguments,
             clean_environment(self.settings),
             self.log_path,
-            imports=self.imports,
+            cold_start=self.cold_start,
             program=self.program,
         )
 
@@ -192,7 +192,7 @@ class ProcessCluster:
     Args:
         failover: The nodes elect their master, and the default write concern is a majority.
             `master` then refers to the initial master, not the current one.
-        imports: Start new interpreters instead of forking, to measure startup time or memory.
+        cold_start: Start new interpreters instead of forking, to measure startup or memory.
     """
 
     def __init__(
@@ -203,7 +203,7 @@ class ProcessCluster:
         master_options: Sequence[str] = (),
         secondary_options: Mapping[str, Sequence[str]] | None = None,
         failover: bool = False,
-        imports: bool = False,
+        cold_start: bool = False,
     ) -> None:
         ports = free_ports(secondaries + 1)
         options = secondary_options or {}
@@ -216,7 +216,7 @@ class ProcessCluster:
                 port,
                 role="secondary",
                 options=[*options.get(name, ()), *common_options],
-                imports=imports,
+                cold_start=cold_start,
             )
             for name, port in zip(names, ports[1:], strict=True)
         ]
@@ -227,7 +227,7 @@ class ProcessCluster:
             ports[0],
             role="master",
             options=[*secondary_flags, *master_options, *common_options],
-            imports=imports,
+            cold_start=cold_start,
         )
         self.node = {node.name: node for node in (master, *secondary_nodes)}
         self.nodes = tuple(self.node)
@@ -288,7 +288,7 @@ class ProcessCluster:
 
     def explain(self) -> str:
         return "\n".join(
-            f"--- {node.name} ({'runs' if node.is_running else 'ended'})\n{node.output()[-2500:]}"
+            f"--- {node.name} ({'up' if node.is_running else 'exited'})\n{node.output()[-2500:]}"
             for node in self.node.values()
         )
 
@@ -355,5 +355,5 @@ def _hashes(directory: Path) -> dict[str, str]:
 def wait_live(cluster: Cluster, node: str) -> None:
     """Wait until the node responds to `GET /livez`, regardless of the other nodes."""
     wait_until(
-        lambda: responds(f"{cluster.url(node)}/livez"), f"{node} answers", explain=cluster.explain
+        lambda: responds(f"{cluster.url(node)}/livez"), f"{node} is live", explain=cluster.explain
     )

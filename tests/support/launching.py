@@ -60,7 +60,7 @@ def launch(
     *,
     errors: Path | None = None,
     stdin: Path = Path(os.devnull),
-    imports: bool = False,
+    cold_start: bool = False,
     program: str = REPLOG,
 ) -> Process:
     """Start `replog ARGUMENTS` and append its output to `output`.
@@ -68,10 +68,10 @@ def launch(
     Args:
         errors: A separate file for stderr.
         stdin: The file used as stdin.
-        imports: Start a new interpreter that does its own imports, instead of forking.
+        cold_start: Start a new interpreter that does its own imports, instead of forking.
         program: A module whose `main` runs in place of `replog`.
     """
-    if CAN_FORK and not imports:
+    if CAN_FORK and not cold_start:
         startup_variables = {
             name: environment[name] for name in STARTUP_VARIABLES if name in environment
         }

@@ -143,9 +143,8 @@ class _Dialler(_End):
         if self._proxy.refuses_new:
             self._connection.cut()
         else:
-            self._connection.onward.is_dead = (
-                self._proxy.onward.is_lost
-            )  # its first packet was lost
+            # A connection whose first packet is lost never opens.
+            self._connection.onward.is_dead = self._proxy.onward.is_lost
             self._proxy.history.append(self._connection)
             self._proxy.open_connections.add(self._connection)
         super().connection_made(transport)

@@ -44,7 +44,7 @@ MOUNT_OPTIONS = "loop,data=ordered"
 
 
 class PowerDisk:
-    """One disk whose power can be cut. Use `made` to create and mount it."""
+    """One disk whose power can be cut. Use `mounted` to create and mount it."""
 
     def __init__(self, directory: Path, store: Path) -> None:
         """Use `directory` as the mount point, and keep the backing files under `store`."""
@@ -55,7 +55,7 @@ class PowerDisk:
 
     @classmethod
     @contextmanager
-    def made(cls, directory: Path, store: Path) -> Iterator[PowerDisk]:
+    def mounted(cls, directory: Path, store: Path) -> Iterator[PowerDisk]:
         """Create and mount an empty disk, and unmount it when the block ends."""
         disk = cls(directory, store)
         for each in (directory, disk._cells):
@@ -131,7 +131,7 @@ def power_disks(
             _run("mount", "-t", "tmpfs", "disks-with-power", store)
             stack.callback(_run, "umount", "--lazy", store)
         yield {
-            name: stack.enter_context(PowerDisk.made(directory / name, store / name))
+            name: stack.enter_context(PowerDisk.mounted(directory / name, store / name))
             for name in names
         }
 
