@@ -15,6 +15,6 @@ case $? in
   0) echo "no known vulnerability in requirements/runtime.txt" ;;
   *) case $found in
        *"Found "*" known vulnerabilit"*) printf 'warning: %s\n' "$found" ;;
-       *) echo "warning: known vulnerabilities were not looked up: $(echo "$found" | tail -n 1 | cut -c 1-200)" ;;
+       *) echo "warning: could not check for known vulnerabilities: $(echo "$found" | tail -n 1 | cut -c 1-200)" ;;
      esac ;;
 esac

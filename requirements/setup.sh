@@ -33,12 +33,12 @@ find_any() {
 
 explain() {
   if [ -n "${PYTHON:-}" ]; then
-    echo "make setup: PYTHON=$PYTHON is no Python 3.11 or newer with its venv module" >&2
+    echo "make setup: PYTHON=$PYTHON is not Python 3.11 or newer, or lacks the venv module" >&2
     exit 1
   fi
   found=$(python3 --version 2>/dev/null || echo "no python3")
   if python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
-    echo "make setup: $found is here without its venv module. Install it with:" >&2
+    echo "make setup: $found is installed, but its venv module is missing. Install it with:" >&2
     echo "    sudo apt-get install -y python3-venv" >&2
   else
     echo "make setup: Python 3.11 or newer is needed, found: $found. On Debian 12 install it with:" >&2
@@ -58,8 +58,8 @@ if ! "$venv/bin/python" -c 'import pip, sys; sys.exit(sys.version_info < (3, 11)
   python=$(find_any) || explain
 fi
 case $what in
-  runtime) echo "once, about half a minute: installing what a node needs into $venv" ;;
-  dev) echo "once, a minute or two: installing what tests and linters need into $venv" ;;
+  runtime) echo "installing the runtime dependencies into $venv (only once; about half a minute)" ;;
+  dev) echo "installing the development dependencies into $venv (only once; a minute or two)" ;;
 esac
 [ -z "$python" ] || "$python" -m venv --clear "$venv"
 "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --require-hashes \

@@ -54,14 +54,14 @@ def test_missing_or_old_python_prints_an_install_command(tmp_path, python, found
 
 def test_missing_venv_module_prints_an_install_command(tmp_path):
     assert run_setup(tmp_path, PYTHON_WITHOUT_VENV) == [
-        "make setup: Python 3.11.2 is here without its venv module. Install it with:",
+        "make setup: Python 3.11.2 is installed, but its venv module is missing. Install it with:",
         "    sudo apt-get install -y python3-venv",
     ]
 
 
 def test_unsuitable_chosen_python_is_named(tmp_path):
     assert run_setup(tmp_path, OLD_PYTHON, PYTHON="python3") == [
-        "make setup: PYTHON=python3 is no Python 3.11 or newer with its venv module"
+        "make setup: PYTHON=python3 is not Python 3.11 or newer, or lacks the venv module"
     ]
 
 
@@ -76,7 +76,7 @@ AUDIT_FINDING = "Found 1 known vulnerability in 1 package\nName Version ID\nh11 
         (
             1,
             "Traceback …\nConnectionError: refused",
-            "warning: known vulnerabilities were not looked",
+            "warning: could not check for known vulnerabilities",
         ),
     ],
 )
