@@ -20,7 +20,7 @@ PATHS = pytest.mark.parametrize("unknown", ["", ',"x":1'], ids=["plain", "unusua
 
 
 def scan_run(payload: bytes, *, after: Head, last_time: bytes, **options: object) -> VerifiedRun:
-    """Verify up to the end or the first invalid batch. `given` is passed to `BatchWalker`."""
+    """Verify up to the end or the first invalid batch. `options` are passed to `BatchWalker`."""
     return BatchWalker(payload, BatchBoundary(0, after, last_time), **options).verify_all()
 
 
