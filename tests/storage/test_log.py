@@ -277,13 +277,13 @@ def test_append_batches_refuses_a_discontinuity_despite_a_correct_hash():
     made = forged(end)
     refused(log, [forged(end, time="2000-01-01T00:00:00.000Z")], "time")
     header = format1.header(log_id=LOG_ID, first=2, prev=end.hash)
-    refused(log, [forged(end, header=header)], "disagree on where a segment starts")
+    refused(log, [forged(end, header=header)], "starts a segment, but")
     # The caller verifies batches, but the writer must still reject what that check missed.
     other = Head(made.head.epoch, made.head.last_id, bytes(32))
     refused(log, [replace(made, head=other)], "the batches do not end at 2")
     refused(log, [replace(made, payload=made.payload + b'{"batch":{"junk"\n')], "trailer")
     end = append_durably(log, "two")  # seals
-    refused(log, [forged(end)], "disagree on where a segment starts")
+    refused(log, [forged(end)], "continues a segment, but")
     header = format1.header(log_id=LOG_ID, first=3, prev=end.hash)
     log.append_batches([forged(end, header=header)])
     log.sync()

@@ -117,11 +117,9 @@ class Observations:
             if self._digests.get(
                 _id_range(observation)
             ) != observation.sha256 and not self._predates_master_wipe(observation):
-                text = (
-                    f"had different or additional entries in ids {first_observed_id(observation)} "
-                    "to "
-                )
-                mismatch = FindingKind.NOT_A_PREFIX, f"{text}{observation.last}"
+                ids_read = f"{first_observed_id(observation)} to {observation.last}"
+                text = f"had entries in ids {ids_read} that do not match the reference log"
+                mismatch = FindingKind.NOT_A_PREFIX, text
         else:
             entry_id = self._log.first_difference(
                 first_observed_id(observation), observation.messages

@@ -161,7 +161,8 @@ class DelayChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, renam
 
 _NODE_PARAMETER = Parameter(
     "node",
-    "With `Replog-Pass-On`, the URL of the secondary to change, as listed by GET /cluster.",
+    "The URL of the secondary whose delay to change, as listed by GET /cluster. The request is "
+    "forwarded to it, which requires the header `Replog-Pass-On`.",
     {"type": "string"},
     str,
 )

@@ -194,7 +194,7 @@ METADATA_PARAMETER = Parameter(
     "strings. `leaf`, used on its own, returns the stable form that a notary signs.",
     {"type": "string", "example": "time,by"},
     _parse_metadata_fields,
-    "a comma-separated list of topic, time, by, json and all, or only leaf",
+    'a comma-separated list of "topic", "time", "by", "json" and "all", or just "leaf"',
 )
 
 

@@ -67,7 +67,10 @@ class SegmentView(msgspec.Struct, frozen=True):
     ]
     last: Annotated[int, field_doc("The id of the last committed entry in the segment.", minimum=1)]
     bytes: Annotated[int, field_doc("The number of committed bytes in the file.")]
-    hash: Annotated[str, field_doc("The hash of the log after entry `last`.", pattern=HASH_PATTERN)]
+    hash: Annotated[
+        str,
+        field_doc("The hash of the log up to and including entry `last`.", pattern=HASH_PATTERN),
+    ]
     sealed: Annotated[bool, field_doc("Whether the segment is complete and will never change.")]
 
 
