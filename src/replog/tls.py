@@ -14,7 +14,7 @@ from replog.core.errors import ConfigurationError
 
 log = logging.getLogger("replog.http")
 
-_NO_CHECK_TIME: Final = 0x200000
+_X509_V_FLAG_NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name."""
 
 
@@ -93,7 +93,7 @@ def _read_expiry_time(server: ssl.SSLContext, cert: str) -> float:
     """
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
-    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
+    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _X509_V_FLAG_NO_CHECK_TIME
     client.load_verify_locations(cert)
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client_end, server_end = (

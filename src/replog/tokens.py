@@ -72,7 +72,7 @@ class TokenIdentity:
         return (topic or "").startswith(self.rights.get(right, ()))
 
     @property
-    def is_limited(self) -> bool:
+    def is_topic_restricted(self) -> bool:
         """Whether any of the roles is limited to some topics."""
         return any("" not in prefixes for prefixes in self.rights.values())
 

@@ -45,10 +45,10 @@ READ_BYTES = 4 * 1024 * 1024
 
 LONG_POLL_S = 5.0
 
-CONFIRM_TIMEOUT_S = 3.0
+MASTER_CONFIRM_TIMEOUT_S = 3.0
 """How long a node gets to confirm with the master that it is up to date."""
 
-POSITIONS_MAX = 16
+CACHED_POSITIONS_MAX = 16
 """How many recent read positions are kept for `seek`. The mirror never has more reads in flight."""
 
 _NO_NEW_DATA_STATUSES = frozenset(
@@ -97,7 +97,7 @@ class VerifiedReader:
         self._nodes = NodePool(client.urls)
         self._retrier = Retrier(self._nodes, client.connections, retry_for_s=None)
         self._give_up_s = give_up_s
-        self._positions: deque[_ReadPosition] = deque(maxlen=POSITIONS_MAX)
+        self._positions: deque[_ReadPosition] = deque(maxlen=CACHED_POSITIONS_MAX)
         self._read_bytes = READ_BYTES
         self._next_id = 1
         self.log_id: LogId | None = None
@@ -123,13 +123,13 @@ class VerifiedReader:
             self.last_id, await fetch_committed_id(self._retrier, ConsistencyRequirement())
         )
 
-    async def find_current_node(self) -> int | None:
+    async def find_up_to_date_node(self) -> int | None:
         """Move to a node that the master confirms as up to date, and return its last id.
 
         A node that was removed or cut off keeps responding but gets no new entries. The search
         includes members that the caller did not name. None means that no node could confirm.
         """
-        for url in self._nodes.read_order():
+        for url in self._nodes.urls_for_read():
             if (last_id := await self._confirm_up_to_date(url)) is not None:
                 return last_id
         for url in self._nodes.discovered_urls:
@@ -140,8 +140,8 @@ class VerifiedReader:
         return None
 
     async def _confirm_up_to_date(self, url: str) -> int | None:
-        request = page_request({"limit": 0, "level": "master", "timeout": CONFIRM_TIMEOUT_S})
-        response = await self._retrier.send(NodeRequest(url, request, 2 * CONFIRM_TIMEOUT_S))
+        request = page_request({"limit": 0, "level": "master", "timeout": MASTER_CONFIRM_TIMEOUT_S})
+        response = await self._retrier.send(NodeRequest(url, request, 2 * MASTER_CONFIRM_TIMEOUT_S))
         if isinstance(response, NodeResponse):
             self._nodes.record_read_success(url)
             return parse_committed_id(response)
@@ -232,7 +232,7 @@ class VerifiedReader:
         request = page_request({"from": self._next_id, "limit": 1, "wait": LONG_POLL_S})
         response = await self._request(request, read_timeout_s=LONG_POLL_S + RESPONSE_TIMEOUT_S)
         if not response.body:
-            await self.find_current_node()
+            await self.find_up_to_date_node()
 
     def _verify_batches(self, body: bytes, position: _ReadPosition, url: str) -> VerifiedRun:
         """Return the complete batches in `body`. Raises: ChainVerificationError."""

@@ -55,8 +55,8 @@ class VerifiedDirectory:
         damage: the ranges that fail verification, in id order.
         torn_tail_bytes: the size in bytes of an incomplete batch after the head, which is not
             damage.
-        is_end_known: False if the `marks` file is lost. The entries may be intact, but nothing
-            shows whether later ones were durable.
+        is_durable_end_known: False if the `marks` file is lost. The entries may be intact, but
+            nothing shows whether later ones were durable.
     """
 
     name: str
@@ -68,7 +68,7 @@ class VerifiedDirectory:
     extents: tuple[VerifiedExtent, ...] = ()
     damage: tuple[Damage, ...] = ()
     torn_tail_bytes: int = 0
-    is_end_known: bool = True
+    is_durable_end_known: bool = True
     trimmed_to: EntryId = NO_ENTRY
 
     @property
@@ -139,7 +139,7 @@ def _verify_once(path: str) -> VerifiedDirectory:
     # A node's directory and a backup record the log's durable end in the `marks` file. A plain copy
     # of segments/ has no such record, and needs none.
     needs_mark = log_id is not None or (marks is not None and bool(files))
-    is_end_known = mark is not None or not needs_mark
+    is_durable_end_known = mark is not None or not needs_mark
     log_id = log_id or read_log_id(disk)
     if log_id is None and files:
         reason = "no segment file begins with a valid header"
@@ -152,7 +152,7 @@ def _verify_once(path: str) -> VerifiedDirectory:
             marks, "the directory is empty" if has_segments else "the directory is missing"
         )
         return VerifiedDirectory(
-            name, path, log_id, 0, GENESIS, damage=lost, is_end_known=is_end_known
+            name, path, log_id, 0, GENESIS, damage=lost, is_durable_end_known=is_durable_end_known
         )
     names = {file.name for file in files}
     scan = survey_log(disk, log_id=log_id, mark=mark, suspects=names)
@@ -167,7 +167,7 @@ def _verify_once(path: str) -> VerifiedDirectory:
         tuple(VerifiedExtent(segment.name, segment.stop.offset) for segment in scan.segments),
         damage,
         torn_tail_bytes,
-        is_end_known,
+        is_durable_end_known,
         scan.members.first_id if scan.members else NO_ENTRY,
     )
 
@@ -235,7 +235,9 @@ def find_difference(one: VerifiedDirectory, other: VerifiedDirectory) -> LogDiff
         try:
             offset = _first_differing_byte(files, size)
             if offset is not None:
-                return LogDifference(ours.name, offset, _id_at(files[0], offset, ours.name))
+                return LogDifference(
+                    ours.name, offset, _entry_id_at_offset(files[0], offset, ours.name)
+                )
         finally:
             for file in files:
                 file.close()
@@ -256,7 +258,7 @@ def _first_differing_byte(files: Sequence[File], size: int) -> int | None:
     return None
 
 
-def _id_at(file: File, offset: int, name: str) -> EntryId:
+def _entry_id_at_offset(file: File, offset: int, name: str) -> EntryId:
     """Return the id of the entry that contains or follows the byte at `offset`."""
     first_id = int(name.partition(".")[0])
     lines = 0
@@ -400,7 +402,7 @@ class DirectoryReport:
             return "DAMAGED"
         if self._differs_from_reference or self._has_recorded_head is False:
             return "FAILED"
-        return "ok" if self.directory.is_end_known and self._has_recorded_head else "UNSURE"
+        return "ok" if self.directory.is_durable_end_known and self._has_recorded_head else "UNSURE"
 
     def summary(self) -> str:
         return f"{self.outcome}, {self.relation}" if self.relation else self.outcome
@@ -429,14 +431,14 @@ class DirectoryReport:
         if self._offsets_error:
             lines.append(self._offsets_error)
         if self._recorded is not None:
-            lines.append(self._describe_recorded(self._recorded))
+            lines.append(self._describe_recorded_head(self._recorded))
         trimmed = min(self.directory.trimmed_to, self.directory.first_id)
         if trimmed > 1:
             lines.append(f"entries 1 to {trimmed - 1} were trimmed")
         if self.directory.first_id > max(trimmed, 1):
             missing = f"{max(trimmed, 1)} to {self.directory.first_id - 1}"
             lines.append(f"entries {missing} are missing; the log is valid without them")
-        if not self.directory.is_end_known:
+        if not self.directory.is_durable_end_known:
             lines.append(
                 "the `marks` file, which records the log's end, is missing or unreadable, so "
                 "entries may be missing from the end of the log"
@@ -446,7 +448,7 @@ class DirectoryReport:
             lines.append(f"{size} of an incomplete batch follow the last entry; this is not damage")
         return lines
 
-    def _describe_recorded(self, recorded: RecordedHead) -> str:
+    def _describe_recorded_head(self, recorded: RecordedHead) -> str:
         if self._has_recorded_head is None:
             return f"the log starts after entry {recorded.last_id}, so that head cannot be checked"
         if recorded.last_id > self.directory.head.last_id:
@@ -468,7 +470,7 @@ class DirectoryReport:
             "first_id": directory.first_id,
             "entries": directory.entries,
             "head": {"last_id": directory.head.last_id, "hash": directory.head.hash.hex()},
-            "end_known": directory.is_end_known,
+            "end_known": directory.is_durable_end_known,
             "relation": self.relation or None,
             "difference": mismatch
             and {"id": mismatch.id, "segment": mismatch.segment, "offset": mismatch.offset},

@@ -24,7 +24,7 @@ def is_proof_or_export(path: str) -> bool:
         return any(os.path.exists(os.path.join(path, name)) for name in _EXPORT_FILES)
 
 
-def verify_signed(paths: Sequence[str], key: str, witnesses: Sequence[str]) -> ExitCode:
+def verify_proofs_and_exports(paths: Sequence[str], key: str, witnesses: Sequence[str]) -> ExitCode:
     """Verify each proof or export, print the results, and return the exit code.
 
     A signature mismatch takes precedence over a path that could not be checked.
@@ -35,7 +35,7 @@ def verify_signed(paths: Sequence[str], key: str, witnesses: Sequence[str]) -> E
     code = ExitCode.OK
     for path in paths:
         try:
-            lines = _check_and_describe(path, key, witnesses)
+            lines = _verify_and_summarize(path, key, witnesses)
         except verify.MismatchError as error:
             print_note(printable(f"replog: the data does not match the signature: {error}"))
             code = ExitCode.VERIFICATION_FAILED
@@ -48,7 +48,7 @@ def verify_signed(paths: Sequence[str], key: str, witnesses: Sequence[str]) -> E
     return code
 
 
-def _check_and_describe(path: str, key: str, witnesses: Sequence[str]) -> list[str]:
+def _verify_and_summarize(path: str, key: str, witnesses: Sequence[str]) -> list[str]:
     if os.path.isdir(path):
         return f"{path}: {verify.check_export(path, key, *witnesses)}".split("\n")
     leaf, index, _, size, signed_at = verify.check_proof(path, key, *witnesses)

@@ -60,7 +60,7 @@ def check_url(url: str) -> None:
     raise ValueError("--post needs an http:// or https:// URL, such as https://example.com/hook")
 
 
-def _cause(error: BaseException) -> str:
+def _describe_root_cause(error: BaseException) -> str:
     """Describe the innermost error, because the outer ones are often empty or vague."""
     while inner := error.__cause__ or error.__context__:
         error = inner
@@ -122,7 +122,7 @@ class WebhookSender:
         except httpx2.HTTPError as error:
             if status is None:
                 raise DeliveryError(
-                    f"the request to the receiver failed: {_cause(error)}"
+                    f"the request to the receiver failed: {_describe_root_cause(error)}"
                 ) from error
         return status
 

@@ -62,7 +62,7 @@ FINAL_FLUSH_TIMEOUT_S = 10.0
 """How long to wait for each batch of a producer that was not closed."""
 
 
-class _ExitState:
+class _FlushAtExitRegistry:
     """Tracks the producers that must be flushed when this process exits.
 
     Attributes:
@@ -91,7 +91,7 @@ class _ExitState:
             producer.finish(self.wait_s)
 
 
-_exit_state = _ExitState()
+_flush_at_exit_registry = _FlushAtExitRegistry()
 
 
 @cache
@@ -100,7 +100,7 @@ def _finish_after_main_thread() -> None:
 
     def wait() -> None:
         threading.main_thread().join()
-        _exit_state.finish_all()
+        _flush_at_exit_registry.finish_all()
 
     threading.Thread(target=wait, name="replog-end", daemon=False).start()
 
@@ -110,9 +110,9 @@ def _is_child_process() -> bool:
     return multiprocessing is not None and multiprocessing.parent_process() is not None
 
 
-atexit.register(_exit_state.finish_all)
+atexit.register(_flush_at_exit_registry.finish_all)
 # A forked child forgets its parent's producers, or their appends would be sent twice.
-os.register_at_fork(after_in_child=_exit_state.reset)
+os.register_at_fork(after_in_child=_flush_at_exit_registry.reset)
 os.register_at_fork(after_in_child=_finish_after_main_thread.cache_clear)
 
 
@@ -123,7 +123,7 @@ def _report_unstored(
 
     This writes to stderr because a logging handler may append to this very producer.
     """
-    _exit_state.unclosed.discard(producer)
+    _flush_at_exit_registry.unclosed.discard(producer)
     unstored = queue.count_unstored()
     if unstored and sys.stderr is not None:
         reason: object = queue.failure or f"no response yet from {' or '.join(urls)}"
@@ -204,9 +204,9 @@ class Producer:
             target=self._run_sender, name="replog-producer", daemon=True
         )
         self._thread.start()
-        _exit_state.unclosed.add(self)
+        _flush_at_exit_registry.unclosed.add(self)
         client.before_close.add(self._handle_client_close)
-        if _is_child_process() and not _exit_state.is_exiting:
+        if _is_child_process() and not _flush_at_exit_registry.is_exiting:
             _finish_after_main_thread()
 
     def __enter__(self) -> Self:
@@ -230,7 +230,7 @@ class Producer:
         _reject_if_forked(self._pid)
         append, queue = QueuedAppend(encode_message(message, topic)), self._queue
         if not queue.has_capacity():
-            self._wait(lambda: queue.has_capacity() or _exit_state.is_exiting)
+            self._wait(lambda: queue.has_capacity() or _flush_at_exit_registry.is_exiting)
         if queue.add(append):
             self._sender_wakeup.put(None)
         # Another thread or a signal handler may have closed the producer during this call.
@@ -238,8 +238,8 @@ class Producer:
             self._wait(lambda: queue.is_done(append))
             if queue.has_stopped and append.outcome is None:
                 queue.withdraw_and_raise(append)
-        if _exit_state.is_exiting:
-            self.finish(_exit_state.wait_s)
+        if _flush_at_exit_registry.is_exiting:
+            self.finish(_flush_at_exit_registry.wait_s)
         return Ticket(queue, self._wait, append)
 
     def flush(self, timeout: float | None = None) -> None:
@@ -265,7 +265,7 @@ class Producer:
         self._stop_accepting()
         if not self._wait(lambda: self._queue.has_stopped):
             self.finish(0.0)
-        _exit_state.unclosed.discard(self)
+        _flush_at_exit_registry.unclosed.discard(self)
         self._client.before_close.discard(self._handle_client_close)
         self._queue.raise_if_failed()
 
@@ -284,8 +284,8 @@ class Producer:
             while last is not None and not queue.is_done(last):
                 if not self._wait_for_batch(last, within_s):
                     break
-        if _exit_state.is_exiting and last is not None and not queue.is_done(last):
-            _exit_state.has_timed_out = True
+        if _flush_at_exit_registry.is_exiting and last is not None and not queue.is_done(last):
+            _flush_at_exit_registry.has_timed_out = True
         return _report_unstored(self, queue, self._client.urls)
 
     def _wait_for_batch(self, last: QueuedAppend, timeout_s: float) -> bool:
@@ -302,7 +302,7 @@ class Producer:
     def _handle_client_close(self) -> None:
         if self._pid == os.getpid():
             self._stop_accepting()
-            self.finish(_exit_state.wait_s)
+            self.finish(_flush_at_exit_registry.wait_s)
 
     def _wait(self, condition: Callable[[], bool], timeout_s: float | None = None) -> bool:
         """Wait until the sender makes `condition` true; return False if it does not or cannot."""
@@ -439,9 +439,9 @@ class AsyncProducer:
         append, queue = QueuedAppend(encode_message(message, topic)), self._queue
         if self._sender_task is None:
             self._sender_task = asyncio.create_task(self._run_sender(), name="replog-producer")
-            _exit_state.unclosed.add(self)
+            _flush_at_exit_registry.unclosed.add(self)
             self._client.before_close.add(self._handle_client_close)
-            if _is_child_process() and not _exit_state.is_exiting:
+            if _is_child_process() and not _flush_at_exit_registry.is_exiting:
                 _finish_after_main_thread()
         # Yield to the event loop. On the first append this starts the sender task, which could not
         # flush anything if it were cancelled before it started.
@@ -455,7 +455,7 @@ class AsyncProducer:
         if queue.add(append):
             self._sender_wakeup.set()
             self._appends_until_yield = 0
-        if _exit_state.is_exiting:
+        if _flush_at_exit_registry.is_exiting:
             await self._finish_during_exit()
         return AsyncTicket(queue, self._wait, append)
 
@@ -487,7 +487,7 @@ class AsyncProducer:
         if self._sender_task is not None:
             # Unlike a plain `await`, this leaves the sender running if the caller is cancelled.
             await asyncio.wait({self._sender_task})
-        _exit_state.unclosed.discard(self)
+        _flush_at_exit_registry.unclosed.discard(self)
         self._client.before_close.discard(self._handle_client_close)
         self._queue.raise_if_failed()
 
@@ -497,10 +497,10 @@ class AsyncProducer:
 
     async def _finish_during_exit(self) -> None:
         try:
-            async with asyncio.timeout(_exit_state.wait_s):
+            async with asyncio.timeout(_flush_at_exit_registry.wait_s):
                 await self.flush()
         except (TimeoutError, ClientError):
-            _exit_state.has_timed_out = True
+            _flush_at_exit_registry.has_timed_out = True
         finally:
             self.finish(0.0)
 

@@ -129,7 +129,7 @@ class RetryBudget:
         """Restart the retry period, because a node responded."""
         self._failing_since = None
 
-    def extend_for_majority(self) -> None:
+    def extend_while_awaiting_majority(self) -> None:
         """Extend the budget, because a node has the append and is waiting for a majority.
 
         The wait may last until the call's deadline. A call without a deadline keeps a limit of at
@@ -194,13 +194,13 @@ class NodePool:
         self.last_appended_id: int | None = None
         """The highest id that this client has appended. Later appends get higher ids."""
 
-    def append_order(self) -> list[str]:
+    def urls_for_append(self) -> list[str]:
         """Return the nodes to try for an append, starting with the last known master."""
         master = self._master
         rest = [url for url in self.urls if url != master]
         return rest if master is None else [master, *rest]
 
-    def read_order(self) -> list[str]:
+    def urls_for_read(self) -> list[str]:
         """Return all nodes, starting with the one that served the last read."""
         index = self._read_index
         return [*self.urls[index:], *self.urls[:index]]
@@ -249,9 +249,9 @@ class NodePool:
     def record_append(self, id: int) -> None:
         # A deduplicated append returns its original id, which may be lower.
         self.last_appended_id = max(id, self.last_appended_id or 0)
-        self.record_seen(id)
+        self.record_seen_id(id)
 
-    def record_seen(self, id: int) -> None:
+    def record_seen_id(self, id: int) -> None:
         if id > self.seen_id:  # noqa: PLR1730 - CPython may switch threads after a call to max()
             self.seen_id = id
 
@@ -288,23 +288,24 @@ KEY_WINDOW = 100_000
 """By default, a node forgets an idempotency key after this many further entries."""
 
 
-def may_have_forgotten_key(last_id_before: int | None, last_id: int | None) -> bool:
+def may_have_forgotten_key(last_id_before_append: int | None, last_id: int | None) -> bool:
     """Return whether a log that ends at `last_id` may have forgotten an append's key.
 
     Args:
-        last_id_before: a lower bound on the log's last id when the append was first sent, if known.
+        last_id_before_append: a lower bound on the log's last id when the append was first sent, if
+            known.
     """
-    return (last_id or 0) - (last_id_before or 0) >= KEY_WINDOW
+    return (last_id or 0) - (last_id_before_append or 0) >= KEY_WINDOW
 
 
-def proves_nothing_stored(error: ClientError, *, last_id_before: int | None) -> bool:
+def proves_nothing_stored(error: ClientError, *, last_id_before_append: int | None) -> bool:
     """Return whether `error` proves that no earlier attempt stored the append.
 
     That requires a node that looked up the key and would still remember it. Any other error may
     come from a node or a proxy that never looked.
     """
     if isinstance(error, PreconditionFailedError):
-        return not may_have_forgotten_key(last_id_before, error.last_id)
+        return not may_have_forgotten_key(last_id_before_append, error.last_id)
     return isinstance(error, KeyReusedError)
 
 
@@ -319,7 +320,7 @@ class RoundFailures:
 
     errors: list[ClientError] = field(default_factory=list)
     after_s: float = 0.0
-    has_retryable: bool = False
+    has_retryable_error: bool = False
 
     def add_or_raise(self, outcome: RetryLater | TryOtherNode | PermanentFailure) -> None:
         """Record a failure, or raise its error if it is permanent."""
@@ -331,7 +332,7 @@ class RoundFailures:
         self.errors.append(outcome.error)
         if isinstance(outcome, RetryLater):
             self.after_s = max(self.after_s, min(outcome.after_s, BACKOFF_S_MAX))
-            self.has_retryable = True
+            self.has_retryable_error = True
 
     @property
     def has_unreachable(self) -> bool:
@@ -369,7 +370,11 @@ class RoundFailures:
         node_specific_errors = [
             error for error in self.errors if isinstance(error, NODE_SPECIFIC_ERRORS)
         ]
-        return node_specific_errors[0] if node_specific_errors and not self.has_retryable else None
+        return (
+            node_specific_errors[0]
+            if node_specific_errors and not self.has_retryable_error
+            else None
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -381,20 +386,21 @@ class MasterResponse(Generic[T]):
 
 
 @dataclass(slots=True)
-class AppendUncertainty:
+class AppendOutcomeTracker:
     """Tracks whether an attempt with an unknown outcome may have stored an append.
 
     Attributes:
         is_append: the request is an append.
         key: the idempotency key, or None if each message has its own.
-        last_id_before: the log's last id before the first attempt. Anything stored has a higher id.
+        last_id_before_append: the log's last id before the first attempt. Anything stored has a
+            higher id.
         may_be_stored: an attempt may have stored the append.
         involves_topics: a failed precondition reports the last id of a topic, not of the log.
     """
 
     is_append: bool = False
     key: str | None = None
-    last_id_before: int | None = None
+    last_id_before_append: int | None = None
     may_be_stored: bool = False
     involves_topics: bool = False
 
@@ -403,15 +409,14 @@ class AppendUncertainty:
 
     def check_key_window(self, node: NodeStatus) -> None:
         """Raise InDoubtError if a retry could store twice, because the key may have expired."""
-        if self.last_id_before is None:
+        if self.last_id_before_append is None:
             if node.role != "master":
                 return
-            self.last_id_before = node.last_id
-        if self.may_be_stored and may_have_forgotten_key(self.last_id_before, node.last_id):
+            self.last_id_before_append = node.last_id
+        if self.may_be_stored and may_have_forgotten_key(self.last_id_before_append, node.last_id):
             growth = (
-                f"the log went from entry {self.last_id_before} to {node.last_id} while the append "
-                "was "
-                "being retried"
+                f"the log went from entry {self.last_id_before_append} to {node.last_id} while the "
+                "append was being retried"
             )
             raise InDoubtError(
                 f"{growth}, so the idempotency key may have expired: check the log first, or a "
@@ -422,7 +427,7 @@ class AppendUncertainty:
     def final_error(self, error: ClientError) -> ClientError:
         """Return `error`, wrapped in an InDoubtError if the append may have been stored."""
         if not self.may_be_stored or proves_nothing_stored(
-            error, last_id_before=self.last_id_before
+            error, last_id_before_append=self.last_id_before_append
         ):
             return error
         return self.in_doubt_error(error)
@@ -469,7 +474,7 @@ class Retrier:
     ) -> ClientError | None:
         """Pause before the next round and return None, or return the error to give up with."""
         if failures.is_awaiting_majority:
-            budget.extend_for_majority()
+            budget.extend_while_awaiting_majority()
         permanent_error = failures.not_a_node_error() or (
             None if is_in_doubt else failures.permanent_error()
         )
@@ -487,7 +492,7 @@ class Retrier:
         decode: Callable[[NodeResponse], T],
         *,
         within_s: float | None,
-        uncertainty: AppendUncertainty | None = None,
+        outcome_tracker: AppendOutcomeTracker | None = None,
         retry_for_s: float | None = None,
         is_stored: bool = False,
     ) -> T:
@@ -499,7 +504,7 @@ class Retrier:
             make_call: builds the request for a URL.
             decode: parses the response, or raises `NotANodeError`.
             within_s: the call's time limit; with None, only the client's `retry_for_s` applies.
-            uncertainty: the state of an append; None for other requests.
+            outcome_tracker: the state of an append; None for other requests.
             retry_for_s: replaces both limits once any append of this client may be stored.
             is_stored: the append was acknowledged earlier, and this request only looks it up.
 
@@ -508,36 +513,41 @@ class Retrier:
             ClientError: the request was rejected, or it timed out with nothing stored.
         """
         budget = self.new_budget(within_s)
-        uncertainty = uncertainty or AppendUncertainty()
+        outcome_tracker = outcome_tracker or AppendOutcomeTracker()
         while True:
             failures = RoundFailures()
             tried_urls: set[str] = set()
-            queue = self.nodes.append_order()
+            queue = self.nodes.urls_for_append()
             while queue or (queue := await self.find_fallback(failures)):
                 url = queue.pop(0)
                 if url in tried_urls:
                     continue
                 tried_urls.add(url)
                 needs_health_check = (
-                    uncertainty.last_id_before is None or self.nodes.is_unconfirmed_master(url)
+                    outcome_tracker.last_id_before_append is None
+                    or self.nodes.is_unconfirmed_master(url)
                 )
-                if uncertainty.is_append and (needs_health_check or uncertainty.may_be_stored):
-                    health = await self._check_before_append(url, uncertainty, within_s=within_s)
+                if outcome_tracker.is_append and (
+                    needs_health_check or outcome_tracker.may_be_stored
+                ):
+                    health = await self._check_before_append(
+                        url, outcome_tracker, within_s=within_s
+                    )
                     if isinstance(health, RetryLater):
                         failures.add(health)
                         continue
-                outcome = await self._attempt_at_master(make_call(url), decode, uncertainty)
+                outcome = await self._attempt_at_master(make_call(url), decode, outcome_tracker)
                 match outcome:
                     case MasterResponse():
                         # A secondary that forwarded the request names the master in this header.
                         master = outcome.response.headers.get("log-master")
                         self.nodes.record_master(master if master in self.nodes.urls else url)
-                        if uncertainty.is_append:
+                        if outcome_tracker.is_append:
                             await self._discover_members(url)
                         return outcome.result
                     case PermanentFailure(refusal) | TryOtherNode(TrimmedError() as refusal):
                         raise await self._rejection_error(
-                            url, refusal, uncertainty, within_s=within_s
+                            url, refusal, outcome_tracker, within_s=within_s
                         )
                     case TryOtherNode():
                         failures.add(outcome)
@@ -548,37 +558,43 @@ class Retrier:
                     case RetryLater():
                         failures.add(outcome)
                         if outcome.may_be_stored:
-                            uncertainty.mark_possibly_stored()
+                            outcome_tracker.mark_possibly_stored()
             may_be_stored = (
-                is_stored or uncertainty.may_be_stored or self.nodes.last_appended_id is not None
+                is_stored
+                or outcome_tracker.may_be_stored
+                or self.nodes.last_appended_id is not None
             )
             if retry_for_s is not None and may_be_stored:
                 budget.extend(retry_for_s)
-            error = await self.back_off(failures, budget, is_in_doubt=uncertainty.may_be_stored)
+            error = await self.back_off(failures, budget, is_in_doubt=outcome_tracker.may_be_stored)
             if error is not None:
-                raise uncertainty.final_error(error)
+                raise outcome_tracker.final_error(error)
 
     async def _rejection_error(
         self,
         url: str,
         error: ClientError,
-        uncertainty: AppendUncertainty,
+        outcome_tracker: AppendOutcomeTracker,
         *,
         within_s: float | None,
     ) -> ClientError:
         """Return the error to raise after the master rejected a request."""
         is_precondition_failure = isinstance(error, PreconditionFailedError)
-        if is_precondition_failure and uncertainty.may_be_stored and uncertainty.involves_topics:
+        if (
+            is_precondition_failure
+            and outcome_tracker.may_be_stored
+            and outcome_tracker.involves_topics
+        ):
             # The precondition may have failed because an earlier attempt stored this very append.
             # Once the node has forgotten the key, it cannot recognise that, so check the key
             # window.
-            health = await self._check_before_append(url, uncertainty, within_s=within_s)
+            health = await self._check_before_append(url, outcome_tracker, within_s=within_s)
             if not isinstance(health, NodeResponse):
-                return uncertainty.in_doubt_error(error)
-        return uncertainty.final_error(error)
+                return outcome_tracker.in_doubt_error(error)
+        return outcome_tracker.final_error(error)
 
     async def _check_before_append(
-        self, url: str, uncertainty: AppendUncertainty, *, within_s: float | None
+        self, url: str, outcome_tracker: AppendOutcomeTracker, *, within_s: float | None
     ) -> RequestOutcome:
         """Check a node's health before sending it an append.
 
@@ -592,14 +608,14 @@ class Retrier:
         try:
             health = await self.send(NodeRequest(url, HEALTH_REQUEST, read_timeout_s))
         except ClosedError as error:
-            raise uncertainty.final_error(error) from None
+            raise outcome_tracker.final_error(error) from None
         if isinstance(health, NodeResponse):
             try:
                 node = decode_status(health)
             except NotANodeError:  # A proxy may serve its own /health.
                 return health
             self.nodes.record_members(node)
-            uncertainty.check_key_window(node)
+            outcome_tracker.check_key_window(node)
         return health
 
     async def _discover_members(self, url: str) -> None:
@@ -625,7 +641,10 @@ class Retrier:
             return None
 
     async def _attempt_at_master(
-        self, call: NodeRequest, decode: Callable[[NodeResponse], T], uncertainty: AppendUncertainty
+        self,
+        call: NodeRequest,
+        decode: Callable[[NodeResponse], T],
+        outcome_tracker: AppendOutcomeTracker,
     ) -> MasterResponse[T] | TryOtherNode | RetryLater | PermanentFailure:
         """Make one request to a node that may be the master."""
         try:
@@ -633,7 +652,7 @@ class Retrier:
             if not isinstance(outcome, NodeResponse):
                 return outcome
             # The append may be stored even if its response cannot be decoded.
-            uncertainty.mark_possibly_stored()
+            outcome_tracker.mark_possibly_stored()
             return MasterResponse(decode(outcome), outcome)
         except NotANodeError as error:
             return TryOtherNode(error)
@@ -668,7 +687,7 @@ class Retrier:
         )
         while True:
             failures = RoundFailures()
-            queue = self.nodes.read_order()
+            queue = self.nodes.urls_for_read()
             while queue or (queue := await self.find_fallback(failures)):
                 url = queue.pop(0)
                 remaining_s = max(0.0, started_at + catch_up_timeout_s - clock())

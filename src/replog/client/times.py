@@ -12,7 +12,7 @@ TimeArgument: TypeAlias = str | datetime | timedelta
 """A time as a caller gives it: an aware datetime, an RFC 3339 time, a date, or an age such as a
 timedelta, "15m" or "7d"."""
 
-_AGE = re.compile(r"([0-9]{1,5})([smhdw])")
+_AGE_PATTERN = re.compile(r"([0-9]{1,5})([smhdw])")
 _AGE_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
 
 
@@ -36,7 +36,7 @@ def format_time(value: object, name: str = "a time") -> str:
         return value.isoformat()
     if not isinstance(value, str):
         raise TypeError(f'{name} must be a datetime or a str such as "7d", got {value!r}')
-    age = _AGE.fullmatch(value)
+    age = _AGE_PATTERN.fullmatch(value)
     if age is None:
         return to_plain_str(value)
     return (datetime.now(UTC) - timedelta(**{_AGE_UNITS[age[2]]: int(age[1])})).isoformat()

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from replog.cli.run.node_process import _guard_host_names
+from replog.cli.run.node_process import _restrict_host_header
 from replog.config import load_settings
 from replog.http.auth import Access
 
@@ -15,5 +15,5 @@ from replog.http.auth import Access
 def test_a_node_in_a_container_is_guarded_if_it_advertises_a_loopback_url(url, is_guarded):
     flags = {"role": "master", "data_dir": "data", "advertise_url": url}
     access, listener = Access(), SimpleNamespace(getsockname=lambda: ("0.0.0.0", 8000))
-    _guard_host_names(access, [listener], load_settings(flags=flags, environment={}))
+    _restrict_host_header(access, [listener], load_settings(flags=flags, environment={}))
     assert (access.allowed_hosts is not None) is is_guarded

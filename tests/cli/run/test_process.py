@@ -94,9 +94,9 @@ MANY = 3_000
 
 PROGRAM = f"""
 import resource
-from replog.cli.run.node_process import allow_open_files
+from replog.cli.run.node_process import ensure_open_file_limit
 resource.setrlimit(resource.RLIMIT_NOFILE, (128, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
-allow_open_files({MANY})
+ensure_open_file_limit({MANY})
 print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 print(open("/proc/self/status").read())
 """

@@ -257,7 +257,7 @@ def test_unreachable_node_is_not_ready():
 
 
 def test_slow_startup_prints_its_reason_once(monkeypatch, capfd):
-    monkeypatch.setattr(supervisor, "SLOW_START_S", -1)
+    monkeypatch.setattr(supervisor, "SLOW_STARTUP_THRESHOLD_S", -1)
     with scripted_node() as node:
         no_log = ScriptedResponse(json.dumps({"reasons": ["no log"]}).encode(), status=503)
         node.responses = [no_log, no_log, ScriptedResponse(b'{"status":"ready"}')]
