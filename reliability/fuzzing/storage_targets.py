@@ -40,8 +40,8 @@ from replog.history.parser import HistoryError, read_history
 from replog.storage.batches import GENESIS_BOUNDARY, BadBatch, iter_batch_spans
 from replog.storage.files import segment_name
 from replog.storage.format import (
-    PLAIN_TRAILER,
-    LineError,
+    PLAIN_TRAILER_PATTERN,
+    MalformedLineError,
     encode_message,
     header_line,
     parse_header,
@@ -50,7 +50,7 @@ from replog.storage.format import (
     parse_trailer,
 )
 from replog.storage.node_state import (
-    MARKS_BYTES,
+    MARKS_FILE_BYTES,
     MarksFile,
     StoredNodeState,
     _encode,
@@ -233,9 +233,9 @@ def decode_trailer(data: bytes) -> bool:
     line = data if data.endswith(b"\n") else data + b"\n"
     try:
         trailer = parse_trailer(line)
-    except LineError:
+    except MalformedLineError:
         trailer = None
-    plain = PLAIN_TRAILER.fullmatch(line)
+    plain = PLAIN_TRAILER_PATTERN.fullmatch(line)
     if trailer is None or plain is None:
         return trailer is not None
     first, last, epoch, commit = (int(plain[group]) for group in range(1, 5))
@@ -255,7 +255,7 @@ def decode_header(data: bytes) -> bool:
     line = data if data.endswith(b"\n") else data + b"\n"
     try:
         header = parse_header(line)
-    except LineError:
+    except MalformedLineError:
         return False
     encoded = header_line(header.log_id, header.first_id, bytes.fromhex(header.prev.decode()))
     if header.format == 1 and len(encoded) == len(line) and encoded != line:
@@ -267,7 +267,7 @@ def decode_header(data: bytes) -> bool:
 
 
 def decode_marks(data: bytes) -> bool:
-    marks = MarksFile.open(disk_of(data.ljust(MARKS_BYTES)), "marks")
+    marks = MarksFile.open(disk_of(data.ljust(MARKS_FILE_BYTES)), "marks")
     return marks.durable is not None
 
 
@@ -362,7 +362,7 @@ STORAGE_TARGETS = (
     ),
     Target("trailers", "batch trailers", decode_trailer, _TRAILERS, TOKENS),
     Target("headers", "segment headers", decode_header, _HEADER_LINES, TOKENS),
-    Target("marks", "the marks file", decode_marks, _marks(), TOKENS, MARKS_BYTES),
+    Target("marks", "the marks file", decode_marks, _marks(), TOKENS, MARKS_FILE_BYTES),
     Target("node-state", "node.json", decode_node_state, _node_states(), ()),
     Target("histories", "recorded histories", decode_history, (HISTORY,), ()),
 )

@@ -42,7 +42,7 @@ async def test_catch_up_is_throttled_only_while_appends_arrive(
     assert set(fragment_delays_s) <= {0.0}, "s1 keeps up"
     fragment_delays_s.clear()
     if is_busy:  # Keep appends active, even on a slow machine.
-        monkeypatch.setattr("replog.node.executor.APPENDS_ACTIVE_WINDOW_S", DEADLINE_S)
+        monkeypatch.setattr("replog.node.executor.THROTTLE_AFTER_APPEND_S", DEADLINE_S)
     else:  # The restarted master has seen no appends.
         await nodes.stop("master")
         master = await nodes.master("s1", "s2")

@@ -105,11 +105,11 @@ def test_node_remembers_the_latest_membership_unless_it_was_uncommitted(
             (), epoch=Epoch(1), committed_id=EntryId(0), time_ms=1, members=members
         )
         heads.append(directory.log.sync())
-        directory.store_membership_number()
+        directory.persist_membership_version()
     assert directory.state.list_number == 4
     directory.log.truncate(heads[0])
     directory.update_state(is_loss_unsettled=lost_end)
-    directory.store_membership_number()
+    directory.persist_membership_version()
     directory.close()
     again = open_directory(disk, path, role=Role.SECONDARY, take_over=False)
     assert again.state.list_number == known

@@ -214,7 +214,7 @@ def test_appends_answered_together_produce_one_measurement():
     async def scenario(recorder, clients):
         requests = [_begin(clients) for _ in range(4)]
         await _submitted(recorder, 1)
-        receipt = clients.begin_acks(
+        receipt = clients.begin_ack_wait(
             EntryId(1), concern=None, timeout_s=None, on_outcome=lambda _: None
         )
         refused = Refused(RefusalReason.DISK_FULL, "planted by the test")

@@ -10,9 +10,9 @@ from replog.node.pending_requests import CLOCK_JUMP_THRESHOLD_MS, TickClock
 from replog.node.status import Role, SecondaryHealth, VotingHealth
 from replog.node.timeline import (
     EVENTS_MAX,
-    GROWTH_SAMPLES_MAX,
     HISTORY_SECONDS_MAX,
     LAG_THRESHOLD_S,
+    LOG_GROWTH_SAMPLES_MAX,
     LatencyHistogram,
     LogGrowthHistory,
     Timeline,
@@ -156,7 +156,7 @@ def test_growth_history_covers_the_whole_run_in_bounded_memory():
     growth = LogGrowthHistory()
     for number in range(100_000):
         growth.record(EntryId(number * 3), float(number))
-    assert len(growth._ids) <= GROWTH_SAMPLES_MAX
+    assert len(growth._ids) <= LOG_GROWTH_SAMPLES_MAX
     for held in (0, 150_000, 290_000, 299_000, 299_990):
         expected = 99_999 - (held // 3 + 1)
         assert growth.lag_s(EntryId(held), 99_999.0) == pytest.approx(expected, rel=0.03, abs=2)

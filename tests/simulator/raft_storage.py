@@ -21,7 +21,7 @@ from replog.node.bootstrap import initial_visible_id
 from replog.node.directory import DataDirectory, load_state, open_directory
 from replog.node.links import BatchVerifier
 from replog.node.status import Role
-from replog.storage.batches import BadBatch, ChainDiverged
+from replog.storage.batches import BadBatch, ChainDivergedError
 from replog.storage.log import Log
 from tests.core.harness.raft_node import Batch, Node
 from tests.core.harness.raft_world import World
@@ -217,7 +217,7 @@ class StoredNode(Node):
             case effects.FindHeads(link, heads):
                 return [events.HeadsFound(link, heads, log.contains_each(heads))]
             case effects.AnswerProbe(link, id_):
-                below, above = log.heads_around(id_)
+                below, above = log.batch_boundaries_around(id_)
                 return [
                     effects.Send(
                         link, ProbeResponse(id_, below, above, log.earlier_heads_at_same_id(below))
@@ -330,10 +330,10 @@ class StoredNode(Node):
         match job:
             case effects.Persist() | effects.PersistBatches():
                 durable = log.sync()
-                self.directory.store_membership_number()
+                self.directory.persist_membership_version()
                 return [events.Persisted(durable)]
             case effects.TruncateLog():
-                self.directory.store_membership_number()
+                self.directory.persist_membership_version()
                 return [events.LogTruncated(log.head)]
             case effects.StoreEpoch(epoch):
                 return [events.EpochStored(epoch)]
@@ -347,7 +347,7 @@ class StoredNode(Node):
         try:
             log.repair(damage, payload)
         except BadBatch as error:
-            reason, has_diverged = str(error), isinstance(error, ChainDiverged)
+            reason, has_diverged = str(error), isinstance(error, ChainDivergedError)
         if log.is_still_damaged(damage):
             return events.RepairFailed(damage, reason, has_diverged)
         return events.DamageRepaired(damage, log.head)

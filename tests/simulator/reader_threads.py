@@ -102,7 +102,7 @@ class SimReader:
                         self._node.world.event_time(), partial(self._report_heads, effect, present)
                     )
                 case AnswerProbe():
-                    below, above = self._log.heads_around(effect.id)
+                    below, above = self._log.batch_boundaries_around(effect.id)
                     self.report_damage()
                     equivalent_heads = self._log.earlier_heads_at_same_id(below)
                     self._node.send(

@@ -47,9 +47,9 @@ from replog.core.events import (
 )
 from replog.core.types import LogId
 from replog.node.directory import DataDirectory
-from replog.storage.batches import BadBatch, ChainDiverged
+from replog.storage.batches import BadBatch, ChainDivergedError
 from replog.storage.files import is_disk_full
-from replog.storage.format import LimitError
+from replog.storage.format import SizeLimitError
 from tests.simulator.clock import seconds
 
 if TYPE_CHECKING:
@@ -138,9 +138,9 @@ class SimWriter:
                 self._node.deliver(DamageFound(damage))
             self._node.deliver(PersistRefused(str(error), is_full=False))
             return
-        except (BadBatch, LimitError) as error:
+        except (BadBatch, SizeLimitError) as error:
             self._world.count("batches that do not fit the log")
-            is_too_large = isinstance(error, LimitError)
+            is_too_large = isinstance(error, SizeLimitError)
             self._node.deliver(PersistRefused(str(error), is_full=False, is_too_large=is_too_large))
             self._node.close_links(str(error))
             return
@@ -254,7 +254,7 @@ class SimWriter:
         except SyncFailedError:
             raise
         except (BadBatch, StorageError) as error:
-            reason, has_diverged = str(error), isinstance(error, ChainDiverged)
+            reason, has_diverged = str(error), isinstance(error, ChainDivergedError)
         result: Event = RepairFailed(effect.damage, reason, has_diverged)
         if not log.is_still_damaged(effect.damage):
             self._world.repaired(self._node)

@@ -13,17 +13,17 @@ from replog.core.types import GENESIS, EntryId, Epoch, Head
 from replog.storage import batches as module
 from replog.storage.batches import (
     GENESIS_BOUNDARY,
-    STRICT_ENTRY_LINE,
+    STRICT_ENTRY_LINE_PATTERN,
     BadBatch,
     BatchWalker,
-    are_canonical,
+    are_entry_lines_canonical,
     encode_batch,
     iter_batch_spans,
 )
 from replog.storage.format import (
-    PLAIN_TRAILER,
+    PLAIN_TRAILER_PATTERN,
     BatchOrigin,
-    LimitError,
+    SizeLimitError,
     encode_message,
     encode_messages,
     entry_line,
@@ -83,7 +83,7 @@ def test_trailer_records_authors_and_salt(authors, by, salt):
     trailer = batch.payload[span.entries_stop : span.stop]
     origin = parse_origin(trailer)
     assert (origin.by, origin.salt, origin.authors) == (by, salt.hex(), authors)
-    assert bool(PLAIN_TRAILER.fullmatch(trailer)) == trailer.isascii()
+    assert bool(PLAIN_TRAILER_PATTERN.fullmatch(trailer)) == trailer.isascii()
     assert parse_trailer(trailer).topics == span.topics
 
 
@@ -156,8 +156,8 @@ def test_verification_step_respects_its_size_but_covers_at_least_one_batch():
     walk = BatchWalker(payload, GENESIS_BOUNDARY, log_id=LOG)
     assert walk.verify_next(1000)
     assert walk.result().stop.head == heads[2]
-    assert not walk.has_batch_within(1000)
-    assert walk.has_batch_within(1100)
+    assert not walk.next_batch_fits_in(1000)
+    assert walk.next_batch_fits_in(1100)
     assert walk.verify_next(1000)
     assert walk.result().stop.head == heads[3]
     assert not walk.verify_next(1000)
@@ -198,7 +198,7 @@ def test_encoding_refuses_an_oversized_batch_or_key():
 
     assert verify(encode("k" * 255)).batches[0].keys == {1: "k" * 255}
     for key in ("k" * 256, "é" * 128):
-        with pytest.raises(LimitError, match="the limit is 255"):
+        with pytest.raises(SizeLimitError, match="the limit is 255"):
             encode(key)
 
 
@@ -254,15 +254,15 @@ def test_strict_pattern_matches_exactly_the_canonical_messages(inside):
         assert isinstance(decoded, str)
         is_canonical = canonical(decoded) == quoted.encode()
     line = b'{"id":1,"message":' + quoted.encode() + b"}\n"
-    match = STRICT_ENTRY_LINE.match(line)
+    match = STRICT_ENTRY_LINE_PATTERN.match(line)
     assert (match is not None and match.end() == len(line)) == is_canonical
-    assert are_canonical(line + line.replace(b"1", b"2", 1), 1, 2) == is_canonical
+    assert are_entry_lines_canonical(line + line.replace(b"1", b"2", 1), 1, 2) == is_canonical
 
 
 def test_canonical_fast_path_defers_doubtful_lines_to_the_patterns():
     first = b'{"id":1,"message":"a"}\n'
-    assert are_canonical(first + b'{"id":2,"message":"b"}\n', 1, 2)
-    assert not are_canonical(b"", 1, 2)
+    assert are_entry_lines_canonical(first + b'{"id":2,"message":"b"}\n', 1, 2)
+    assert not are_entry_lines_canonical(b"", 1, 2)
     for second in (
         b"",
         b'{"id":3,"message":"b"}\n',
@@ -276,7 +276,7 @@ def test_canonical_fast_path_defers_doubtful_lines_to_the_patterns():
         b'{"id":2,"message":1}\n',
         b'{"id":2,"message":"\xed\xa0\x80"}\n',
     ):
-        assert not are_canonical(first + second, 1, 2), second
+        assert not are_entry_lines_canonical(first + second, 1, 2), second
 
 
 def test_last_entry_id_returns_the_id_of_the_final_line():

@@ -96,7 +96,7 @@ def test_readers_see_a_gapless_prefix_while_the_writer_appends(log):
     def look_around():
         last = log.durable.last_id
         for at in range(0, last, 37):
-            below, above = log.heads_around(EntryId(at))
+            below, above = log.batch_boundaries_around(EntryId(at))
             assert above is not None
             assert (below.last_id, above.last_id) == (at, at + 1)
             assert log.contains(below)
@@ -134,7 +134,7 @@ def test_readers_of_retained_entries_are_unaffected_by_a_truncation(log, tmp_pat
 
     def read_what_comes_and_goes():
         head = log.head
-        below, _ = log.heads_around(EntryId(max(head.last_id - 3, 0)))
+        below, _ = log.batch_boundaries_around(EntryId(max(head.last_id - 3, 0)))
         log.read_batches(below, through=head.last_id, size_max=500)
 
     steps = (read_entries, read_batches, read_what_comes_and_goes)

@@ -198,7 +198,7 @@ def test_boundary_lookup_rejects_same_size_batches_with_other_ids():
     assert file.size() == len(start) + len(rest)
     file.close()
     with pytest.raises(DamagedLogError):
-        log.heads_around(EntryId(2))
+        log.batch_boundaries_around(EntryId(2))
     assert log.damage[0].reason == "the file has been replaced by a different segment"
 
 

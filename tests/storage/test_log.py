@@ -15,7 +15,7 @@ from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId
 from replog.storage import batches as module
 from replog.storage import segment_set
 from replog.storage.batches import BadBatch, iter_batch_spans
-from replog.storage.format import LimitError, parse_time
+from replog.storage.format import SizeLimitError, parse_time
 from replog.storage.log import RECENT_BYTES_MAX, Log, RecentBatches
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import (
@@ -62,7 +62,7 @@ def test_empty_directory_opens_as_an_empty_log():
     assert "marks was lost" in notice
     assert read(log) == b""
     assert log.contains(GENESIS)
-    assert log.heads_around(NOTHING) == (GENESIS, None)
+    assert log.batch_boundaries_around(NOTHING) == (GENESIS, None)
     assert log.read_batches(GENESIS, through=EntryId(9), size_max=1000) is None
     assert log.scrub_next() is None
 
@@ -136,7 +136,7 @@ def test_oversized_batch_is_refused_and_nothing_is_stored(monkeypatch):
     monkeypatch.setattr(module, "BATCH_BYTES_MAX", 1000)
     disk, log = filled()
     before = everything(disk)
-    with pytest.raises(LimitError, match="append fewer"):
+    with pytest.raises(SizeLimitError, match="append fewer"):
         append(log, "x" * 500, "x" * 500)
     assert everything(disk) == before
     append_durably(log, "resumed")

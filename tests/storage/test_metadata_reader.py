@@ -13,7 +13,7 @@ from replog.storage import metadata_reader
 from replog.storage.batches import iter_batch_spans
 from replog.storage.entry_metadata import (
     MERKLE_LEAF_FIELDS,
-    TOPIC_ONLY,
+    TOPIC_FIELD_ONLY,
     MetadataFields,
     entry_lines_with_metadata,
 )
@@ -56,7 +56,7 @@ def put(log, messages, names, **fields):
     append(log, *messages, topics=topics, **fields)
 
 
-def read_all(log, topic, ids, wanted=TOPIC_ONLY):
+def read_all(log, topic, ids, wanted=TOPIC_FIELD_ONLY):
     lines = []
     while len(lines) < len(ids):
         chunk, last_id = log.lines_for_ids(topic, ids[len(lines) :], wanted)
@@ -76,7 +76,11 @@ def test_any_selection_equals_the_lines_of_whole_batches(log, tmp_path, seed):
         names += random.choices(NAMES, [50, 50, 5, 1, 1, 1, 1, 50, 1], k=size)
         put(log, messages, names[-size:], authors=authors)
     stored = b"".join(path.read_bytes() for path in sorted(tmp_path.glob("segments/*.ndjson")))
-    for wanted in (TOPIC_ONLY, MERKLE_LEAF_FIELDS, MetadataFields(topic=True, by=True, json=True)):
+    for wanted in (
+        TOPIC_FIELD_ONLY,
+        MERKLE_LEAF_FIELDS,
+        MetadataFields(topic=True, by=True, json=True),
+    ):
         expected = [
             line
             for batch in iter_batch_spans(stored)

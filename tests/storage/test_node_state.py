@@ -14,7 +14,7 @@ from replog.storage import node_state as module
 from replog.storage.files import PosixFile, PosixFilesystem
 from replog.storage.node_state import (
     BLOCK_BYTES,
-    MARKS_BYTES,
+    MARKS_FILE_BYTES,
     NO_MARK,
     DurableMark,
     MarksFile,
@@ -56,7 +56,7 @@ def marks(path):
 
 def test_latest_marks_are_read_back_after_reopening(path, marks):
     assert known(path) == (NO_MARK, 0)
-    assert path.stat().st_size == MARKS_BYTES
+    assert path.stat().st_size == MARKS_FILE_BYTES
     assert [p.name for p in path.parent.iterdir()] == ["marks"]
     for note, number in enumerate((1, 2, 3, 9, 2)):  # the newest mark wins, not the highest
         marks.store_commit_mark(EntryId(note))
@@ -93,7 +93,7 @@ def test_write_torn_at_any_byte_leaves_the_previous_mark(path, marks, rounds):
 
 
 def test_only_intact_slot_is_never_overwritten(path):
-    for corrupt in module._DURABLE_BLOCKS:
+    for corrupt in module._DURABLE_MARK_BLOCKS:
         marks = MarksFile.create(DISK, str(path))
         marks.store_durable_mark(mark(1))
         marks.store_durable_mark(mark(2))
@@ -147,7 +147,7 @@ def test_shortened_marks_file_keeps_its_complete_slots(path, marks):
     marks.store_durable_mark(mark(1))
     path.write_bytes(path.read_bytes()[:BLOCK_BYTES])
     assert known(path) == (mark(1), 0)
-    for size in (0, 1, 100, BLOCK_BYTES, MARKS_BYTES):
+    for size in (0, 1, 100, BLOCK_BYTES, MARKS_FILE_BYTES):
         path.write_bytes(bytes(size))
         assert known(path) == (None, 0)
 

@@ -35,8 +35,8 @@ def shrink_limits(random, monkeypatch):
         segments.read_verified_run.__kwdefaults__, "size", random.choice((100, 900))
     )
     monkeypatch.setattr(lookup, "_READ_BYTES", random.choice((100, 600, 5000)))
-    monkeypatch.setattr(lookup, "PROBE_BYTES", random.choice((40, 5000)))
-    monkeypatch.setattr(segments, "SMALL_BLOCK_BYTES_MAX", random.choice((0, 2 * spacing)))
+    monkeypatch.setattr(lookup, "INITIAL_SEARCH_READ_BYTES", random.choice((40, 5000)))
+    monkeypatch.setattr(segments, "LARGE_BATCH_THRESHOLD_BYTES", random.choice((0, 2 * spacing)))
     monkeypatch.setattr(idempotency_keys, "_WINDOW_BYTES", random.choice((16, 5000)))
     monkeypatch.setattr(reader, "CHUNK_BYTES", random.choice((50, 700, 5000)))
     monkeypatch.setattr(reader, "WINDOW_BYTES_MAX", 4 * reader.CHUNK_BYTES)
@@ -80,7 +80,10 @@ def check(log, original, random, *, frame_bytes=0):
         check_batches(log, original, at, random, segments.INDEX_SPACING_BYTES + frame_bytes)
     for id_ in map(EntryId, range(last_id + 3)):
         below = max(at for at, head in enumerate(heads) if head.last_id <= id_)
-        assert log.heads_around(id_) == (heads[below], next(iter(heads[below + 1 :]), None))
+        assert log.batch_boundaries_around(id_) == (
+            heads[below],
+            next(iter(heads[below + 1 :]), None),
+        )
     check_times(log, original)
     check_entries(log, original, random)
     check_files(log, original, random)

@@ -384,7 +384,7 @@ def test_log_without_its_oldest_segments_can_be_read_and_appended_to(number):
     with pytest.raises(TrimmedError, match=f"begins with entry {missing + 1}"):
         read(log, missing)
     for at in range(missing):
-        below, above = log.heads_around(EntryId(at))
+        below, above = log.batch_boundaries_around(EntryId(at))
         assert (below.last_id, above) == (missing, ORIGINAL.heads[ORIGINAL.heads.index(below) + 1])
     for head in ORIGINAL.heads[1:]:
         assert log.contains(head) == (head.last_id >= missing)
@@ -423,7 +423,7 @@ def test_empty_log_starts_at_the_first_replicated_batch():
     log.sync()
     assert files_of(disk) == {path: files[path] for path in files if path.startswith(SEGMENTS)}
     assert (log.head, missing_id(log)) == (source.head, missing)
-    log.truncate(log.heads_around(missing)[0])  # truncating to the log start empties it
+    log.truncate(log.batch_boundaries_around(missing)[0])  # truncating to the log start empties it
     assert files_of(disk) == {}
     assert open_log(disk).head == GENESIS
 

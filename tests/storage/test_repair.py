@@ -314,7 +314,7 @@ def test_every_kind_of_read_detects_corruption():
     ways = [
         lambda log: read(log, batch.span.first_id, batch.span.first_id),
         lambda log: log.contains(batch.span.head),
-        lambda log: log.heads_around(batch.span.first_id),
+        lambda log: log.batch_boundaries_around(batch.span.first_id),
         lambda log: log.read_batches(batch.before, through=END.last_id, size_max=1),
         stream,
     ]

@@ -21,7 +21,7 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
     tmp_path, monkeypatch, few_matches
 ):
     monkeypatch.setattr(search, "SCAN_BYTES", 1)
-    monkeypatch.setattr(search, "FEW_MATCHES", few_matches)
+    monkeypatch.setattr(search, "SKIP_AHEAD_MATCHES_MAX", few_matches)
     random, entries = Random(1), []
     log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=1000)
     for _ in range(100):

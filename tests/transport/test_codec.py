@@ -110,7 +110,7 @@ LINES = Path(__file__).with_name("link-1.jsonl").read_bytes().splitlines()
 
 MESSAGES_OF_VERSION_1 = [decode(sealed(b"o" + line)) for line in LINES]
 PASSING = [one for one in MESSAGES_OF_VERSION_1 if isinstance(one, wire.PRIORITY_MESSAGES)]
-IN_ORDER = [one for one in MESSAGES_OF_VERSION_1 if one not in PASSING]
+IN_ORDER_FRAME_KIND = [one for one in MESSAGES_OF_VERSION_1 if one not in PASSING]
 
 
 def test_examples_cover_every_message_type():
@@ -135,7 +135,7 @@ def test_garbage_raises_only_wire_error(frame):
 
 def test_checksum_detects_a_lost_duplicated_or_reordered_frame():
     sender = wire.Codec()
-    frames = [sender.encode(message) for message in IN_ORDER]
+    frames = [sender.encode(message) for message in IN_ORDER_FRAME_KIND]
     for lost in range(len(frames) - 1):
         for arrived in (
             frames[:lost] + frames[lost + 1 :],
@@ -145,12 +145,12 @@ def test_checksum_detects_a_lost_duplicated_or_reordered_frame():
             decoded = []
             with pytest.raises(WireError):
                 decoded.extend(map(wire.Codec().decode, arrived))
-            assert decoded == IN_ORDER[: len(decoded)]
+            assert decoded == IN_ORDER_FRAME_KIND[: len(decoded)]
 
 
 def test_heartbeats_and_acknowledgements_may_overtake_other_frames():
     for passing in PASSING:
-        for first, second in pairwise(IN_ORDER):
+        for first, second in pairwise(IN_ORDER_FRAME_KIND):
             sender, receiver = wire.Codec(), wire.Codec()
             one, two, three = map(sender.encode, (first, passing, second))
             assert [receiver.decode(frame) for frame in (two, one, three)] == [
@@ -192,7 +192,7 @@ def test_invalid_message_raises_wire_error(frame):
         decode(frame)
     line, end, payload = frame.partition(b"\n")
     with pytest.raises(WireError):
-        decode(sealed(wire.IN_ORDER + line) + end + payload)
+        decode(sealed(wire.IN_ORDER_FRAME_KIND + line) + end + payload)
 
 
 def test_valid_message_decodes_after_an_invalid_one():

@@ -33,9 +33,9 @@ from tests.storage.logs import DIRECTORY, QUARANTINE, SEGMENTS, Files, changed, 
 STALE_COPIES: Final = 8
 """The approximate number of stale copies of each segment, each ending at a different batch."""
 ROLES: Final = tuple(Role)
-MARKS_BYTES: Final = 4 * 4096
+MARKS_FILE_BYTES: Final = 4 * 4096
 PER_CASE: Final = 256
-MARKS_CASES: Final = MARKS_BYTES // PER_CASE
+MARKS_CASES: Final = MARKS_FILE_BYTES // PER_CASE
 PARTS: Final = ("segments", "node.json", "other", *range(MARKS_CASES))
 
 
@@ -164,7 +164,7 @@ def _check_start_refused(role: Role, files: Files) -> None:
 
 def _marks(sample: SampleDirectory, chunk: int, random: Random) -> Iterator[tuple[str, Files]]:
     expected = sample.original.files[MARKS]
-    assert len(expected) == MARKS_BYTES
+    assert len(expected) == MARKS_FILE_BYTES
     for offset in range(chunk * PER_CASE, (chunk + 1) * PER_CASE):
         corrupt = bytearray(expected)
         corrupt[offset] ^= 1 << random.randrange(8)

@@ -189,7 +189,7 @@ def _find_damage(
     )
     if scan.tail is not None:
         reason = scan.tail.reason
-    where = (scan.next_name, scan.next_offset)
+    where = (scan.next_segment_name, scan.next_offset)
     return (*damage, Damage(end, None, *where, reason, durable_up_to)), 0
 
 

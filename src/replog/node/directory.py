@@ -75,11 +75,11 @@ class DataDirectory:
         """Whether a master runs on a secondary's directory and has not started serving yet."""
         return self.role is Role.MASTER and self.state.role == Role.SECONDARY.value
 
-    def should_apply_flag(self, flag: OneTimeFlag) -> bool:
+    def should_apply_one_time_flag(self, flag: OneTimeFlag) -> bool:
         """Return whether the flag was passed and has not been applied by an earlier start."""
         return flag in self.passed_flags and flag not in self.already_applied_flags
 
-    def with_current_scheme(self, members: Members | None) -> Members | None:
+    def with_current_url_scheme(self, members: Members | None) -> Members | None:
         """Return `members` with their URLs changed to the scheme (http or https) now in use.
 
         All nodes change scheme together while stopped, so this node's own URLs show what the others
@@ -180,7 +180,7 @@ class DataDirectory:
             store_node_state(self._filesystem, state_path(self.path), new_state)
             self.state = new_state
 
-    def store_membership_number(self) -> None:
+    def persist_membership_version(self) -> None:
         """Copy the latest membership number to node.json, where it survives a lost log tail.
 
         If no tail is lost and the stored number is higher, that membership was uncommitted and has

@@ -17,7 +17,7 @@ from replog.storage.reader import CHUNK_BYTES, Page
 
 SMALL_PAGE_ENTRIES: Final = 1000
 SLOW_READ_THRESHOLD_S: Final = 0.005
-SLOW_READS_MAX: Final = 2
+CONSECUTIVE_SLOW_READS_MAX: Final = 2
 SLOW_DISK_COOLDOWN_S: Final = 1.0
 
 _Result = TypeVar("_Result")
@@ -81,7 +81,7 @@ class AsyncLogReader:
     def _record_read_time(self, started: float, ended: float) -> None:
         """Count slow reads. A single one may be caused by a busy CPU rather than the disk."""
         self._slow_reads = self._slow_reads + 1 if ended - started > SLOW_READ_THRESHOLD_S else 0
-        if self._slow_reads >= SLOW_READS_MAX:
+        if self._slow_reads >= CONSECUTIVE_SLOW_READS_MAX:
             self._slow_reads = 0
             self._slow_until = ended + SLOW_DISK_COOLDOWN_S
 

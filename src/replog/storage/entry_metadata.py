@@ -39,7 +39,7 @@ class MetadataFields(msgspec.Struct, frozen=True, gc=False):
 
 
 MERKLE_LEAF_FIELDS = MetadataFields(topic=True, time=True, by=True, salt=True)
-TOPIC_ONLY = MetadataFields(topic=True)
+TOPIC_FIELD_ONLY = MetadataFields(topic=True)
 
 
 def entry_lines_with_metadata(
@@ -60,7 +60,7 @@ def entry_lines_with_metadata(
         if fields.has_origin
         else BatchOrigin()
     )
-    return EntryMetadata(origin, fields).finish_lines(
+    return EntryMetadata(origin, fields).append_fields_to_lines(
         lines, range(batch.first_id, batch.last_id + 1)
     )
 
@@ -83,7 +83,7 @@ class EntryMetadata:
             self._authors = ()
         self._salt = b"%b/" % origin.salt.encode() if fields.salt and origin.salt else b""
 
-    def finish_lines(self, lines: list[bytes], ids: Sequence[int]) -> list[bytes]:
+    def append_fields_to_lines(self, lines: list[bytes], ids: Sequence[int]) -> list[bytes]:
         """Add the fields and the closing brace to the line of each id."""
         common, salt = self._common_fields, self._salt
         if self._authors:

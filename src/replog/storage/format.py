@@ -27,10 +27,10 @@ from replog.core.types import NO_ENTRY, Authors, EntryId, Epoch, Head, LogId
 # --- times ------------------------------------------------------------------------------
 
 
-TIME_OF_DAY = rb"T(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]\.[0-9]{3}Z"
+TIME_OF_DAY_PATTERN = rb"T(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]\.[0-9]{3}Z"
 """Pattern for the part of a timestamp that follows the date."""
 
-_TIME = re.compile(rb"[0-9]{4}-[0-9]{2}-[0-9]{2}" + TIME_OF_DAY)
+_TIMESTAMP_PATTERN = re.compile(rb"[0-9]{4}-[0-9]{2}-[0-9]{2}" + TIME_OF_DAY_PATTERN)
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -52,7 +52,7 @@ def parse_time(time: bytes) -> int:
     Raises:
         ValueError: the timestamp has another format, or the date does not exist.
     """
-    if not _TIME.fullmatch(time):
+    if not _TIMESTAMP_PATTERN.fullmatch(time):
         raise ValueError(f"expected a timestamp such as 2026-11-22T22:10:00.123Z, got {time!r}")
     since = datetime.fromisoformat(time[:-1].decode()).replace(tzinfo=UTC) - _UNIX_EPOCH
     return since // timedelta(milliseconds=1)
@@ -70,7 +70,7 @@ def is_valid_date(date: bytes) -> bool:
 
 def is_valid_timestamp(time: bytes) -> bool:
     """Return whether `time` is a canonical timestamp. Such timestamps sort correctly as bytes."""
-    return _TIME.fullmatch(time) is not None and is_valid_date(time[:10])
+    return _TIMESTAMP_PATTERN.fullmatch(time) is not None and is_valid_date(time[:10])
 
 
 # --- lines ------------------------------------------------------------------------------
@@ -102,7 +102,7 @@ ENTRY_END = b"}\n"
 """The last bytes of an entry line. Newlines are escaped in messages, so they cannot occur there."""
 
 LINE_END = b'"}}\n'
-HASH_AND_END_BYTES = 64 + len(LINE_END)
+UNHASHED_SUFFIX_BYTES = 64 + len(LINE_END)
 """Length of the part of a batch that is not hashed: the hash itself and the end of the line."""
 
 TIME_BYTES = 24
@@ -113,21 +113,26 @@ TRAILER_BYTES_MIN = (
     + TIME_BYTES
     + len('","prev":"","hash":"')
     + 64
-    + HASH_AND_END_BYTES
+    + UNHASHED_SUFFIX_BYTES
 )
 """Length of the shortest possible trailer line, including its newline."""
 
-_NUMBER = rb"(0|[1-9][0-9]{0,15})"
-_HASH = rb"([0-9a-f]{64})"
+_NUMBER_PATTERN = rb"(0|[1-9][0-9]{0,15})"
+_HASH_PATTERN = rb"([0-9a-f]{64})"
 
-_PLAIN_TEXT = rb'"[^"\\\x00-\x1f\x7f-\xff]++"'
-_PLAIN_AUTHOR = rb"\[[1-9][0-9]{0,15},(?:null|" + _PLAIN_TEXT + rb")\]"
-_PLAIN_AUTHORS = rb"(?:%b|\[%b(?:,%b)*+\])" % (_PLAIN_TEXT, _PLAIN_AUTHOR, _PLAIN_AUTHOR)
+_ASCII_STRING_PATTERN = rb'"[^"\\\x00-\x1f\x7f-\xff]++"'
+_ASCII_AUTHOR_PATTERN = rb"\[[1-9][0-9]{0,15},(?:null|" + _ASCII_STRING_PATTERN + rb")\]"
+_ASCII_AUTHORS_PATTERN = rb"(?:%b|\[%b(?:,%b)*+\])" % (
+    _ASCII_STRING_PATTERN,
+    _ASCII_AUTHOR_PATTERN,
+    _ASCII_AUTHOR_PATTERN,
+)
 
-PLAIN_TRAILER = re.compile(
-    rb'\{"batch":\{"first":' + _NUMBER + rb',"last":' + _NUMBER + rb',"epoch":' + _NUMBER
-    + rb',"commit":' + _NUMBER + rb',"time":"(.{10}' + TIME_OF_DAY + rb')"'
-    + rb'(?:,"salt":"[0-9a-f]{32}")?(?:,"by":' + _PLAIN_AUTHORS + rb")?"
+PLAIN_TRAILER_PATTERN = re.compile(
+    rb'\{"batch":\{"first":' + _NUMBER_PATTERN + rb',"last":' + _NUMBER_PATTERN
+    + rb',"epoch":' + _NUMBER_PATTERN
+    + rb',"commit":' + _NUMBER_PATTERN + rb',"time":"(.{10}' + TIME_OF_DAY_PATTERN + rb')"'
+    + rb'(?:,"salt":"[0-9a-f]{32}")?(?:,"by":' + _ASCII_AUTHORS_PATTERN + rb")?"
     + rb'(?:,("(?:keys|topics)":\{.+\}))?(,"seal":true)?'
     + rb',"prev":"(.{64})","hash":"(.{64})"\}\}\n'
 )  # fmt: skip
@@ -138,15 +143,18 @@ the caller must still check them. `parse_plain_keys_and_topics` parses the group
 topics.
 """
 
-_TRAILER_START = re.compile(
-    rb'\{"batch":\{"first":' + _NUMBER + rb',"last":' + _NUMBER + rb',"epoch":' + _NUMBER
-    + rb',"commit":' + _NUMBER + rb',"time":"([^"]{%d})"' % TIME_BYTES
+_TRAILER_START_PATTERN = re.compile(
+    rb'\{"batch":\{"first":' + _NUMBER_PATTERN + rb',"last":' + _NUMBER_PATTERN
+    + rb',"epoch":' + _NUMBER_PATTERN
+    + rb',"commit":' + _NUMBER_PATTERN + rb',"time":"([^"]{%d})"' % TIME_BYTES
 )  # fmt: skip
-_TRAILER_STOP = re.compile(rb',"prev":"' + _HASH + rb'","hash":"' + _HASH + rb'"\}\}\n')
-_TRAILER_STOP_BYTES = len(',"prev":"') + 64 + len('","hash":"') + HASH_AND_END_BYTES
-_ANY_HEADER = re.compile(
-    rb'\{"segment":\{"format":' + _NUMBER + rb',"log_id":"([0-9A-Za-z._:-]{1,64})","first":'
-    + _NUMBER + rb'(,.*)?,"prev":"' + _HASH + rb'"\}\}\n'
+_TRAILER_SUFFIX_PATTERN = re.compile(
+    rb',"prev":"' + _HASH_PATTERN + rb'","hash":"' + _HASH_PATTERN + rb'"\}\}\n'
+)
+_TRAILER_SUFFIX_BYTES = len(',"prev":"') + 64 + len('","hash":"') + UNHASHED_SUFFIX_BYTES
+_HEADER_LINE_PATTERN = re.compile(
+    rb'\{"segment":\{"format":' + _NUMBER_PATTERN + rb',"log_id":"([0-9A-Za-z._:-]{1,64})","first":'
+    + _NUMBER_PATTERN + rb'(,.*)?,"prev":"' + _HASH_PATTERN + rb'"\}\}\n'
 )  # fmt: skip
 _KEYS_FIELD = b',"keys":'
 _TOPICS_FIELD = b',"topics":'
@@ -156,14 +164,14 @@ _MEMBERS_FIELD = b',"must":{"members":'
 _MEMBERSHIP_PREFIX = _MEMBERS_FIELD + b'{"number":'
 """Marks the start of a membership. It cannot occur in a message, where quotes are escaped."""
 
-_LOG_ID = re.compile(r"[0-9A-Za-z._:-]{1,64}")
+_LOG_ID_PATTERN = re.compile(r"[0-9A-Za-z._:-]{1,64}")
 _TRAILER_FIXED_FIELDS = frozenset(("first", "last", "epoch", "commit", "time", "prev", "hash"))
 _HEADER_FIXED_FIELDS = frozenset(("format", "log_id", "first", "prev"))
 
-_TRAILER_GROUP_KEYS_AND_TOPICS: Final = 6
+_TRAILER_KEYS_AND_TOPICS_GROUP: Final = 6
 
 TRAILER_HASH_GROUP: Final = 9
-"""Number of the group in `PLAIN_TRAILER` that captures the batch's own hash."""
+"""Number of the group in `PLAIN_TRAILER_PATTERN` that captures the batch's own hash."""
 
 NO_KEYS: Mapping[EntryId, str] = MappingProxyType({})
 """Shared empty mapping for batches without idempotency keys."""
@@ -172,16 +180,16 @@ _encode_json = msgspec.json.Encoder().encode
 # Sorts the names by their UTF-8.
 _encode_topics = msgspec.json.Encoder(order="deterministic").encode
 _decode_plain_keys = msgspec.json.Decoder(dict[EntryId, str]).decode
-_skip_json = msgspec.json.Decoder(msgspec.Raw).decode
+_validate_json_syntax = msgspec.json.Decoder(msgspec.Raw).decode
 _decode_topics = msgspec.json.Decoder(dict[str, tuple[EntryId, ...]]).decode
 
 
-class _Timestamp(msgspec.Struct, frozen=True, gc=False):
+class _FirstIdAndTime(msgspec.Struct, frozen=True, gc=False):
     first: EntryId = NO_ENTRY
     time: str = ""
 
 
-class BatchOrigin(_Timestamp, frozen=True, gc=False):
+class BatchOrigin(_FirstIdAndTime, frozen=True, gc=False):
     """The time, authors and salt that a trailer records for its entries.
 
     Attributes:
@@ -199,18 +207,18 @@ class BatchOrigin(_Timestamp, frozen=True, gc=False):
 
 
 _decode_origin = msgspec.json.Decoder(dict[str, BatchOrigin]).decode
-_decode_timestamp = msgspec.json.Decoder(dict[str, _Timestamp]).decode
+_decode_timestamp = msgspec.json.Decoder(dict[str, _FirstIdAndTime]).decode
 
 # msgspec inspects a type on first use, and crashes if two threads do that at once. Inspect it here,
 # because an import runs in one thread.
 msgspec.json.Decoder(Members)
 
 
-class LimitError(ReplogError):
+class SizeLimitError(ReplogError):
     """An idempotency key or a batch exceeds the size limit of the format. Nothing was stored."""
 
 
-class LineError(ReplogError):
+class MalformedLineError(ReplogError):
     """A line violates the storage format. The message gives the reason."""
 
 
@@ -301,7 +309,7 @@ def header_line(
         topics_from: the first entry with a topic, if there is one before this segment.
         consumers: the encoded JSON field with consumer state, including its leading comma.
     """
-    assert _LOG_ID.fullmatch(log_id), log_id
+    assert _LOG_ID_PATTERN.fullmatch(log_id), log_id
     return b'{"segment":{"format":%d,"log_id":"%b","first":%d%b%b%b%b,"prev":"%b"}}\n' % (
         FORMAT_VERSION,
         log_id.encode(),
@@ -335,7 +343,7 @@ def trailer_until_hash(
         consumers: the encoded JSON field with consumer changes, including its leading comma.
 
     Raises:
-        LimitError: an idempotency key is too long.
+        SizeLimitError: an idempotency key is too long.
     """
     return (
         b'{"batch":{"first":%d,"last":%d,"epoch":%d,"commit":%d,"time":"%b"%b%b%b%b%b%b%b'
@@ -370,7 +378,7 @@ def _encode_members(members: Members) -> bytes:
 def _encode_keys(keys: Mapping[EntryId, str]) -> bytes:
     for entry_id, key in keys.items():
         if 4 * len(key) > KEY_BYTES_MAX and len(key.encode()) > KEY_BYTES_MAX:
-            raise LimitError(
+            raise SizeLimitError(
                 f"the idempotency key of entry {entry_id} has {len(key.encode())} bytes of UTF-8, "
                 f"but the limit is {KEY_BYTES_MAX}; use a shorter key"
             )
@@ -387,7 +395,10 @@ def last_entry_id(lines: bytes) -> EntryId:
 
 
 def lines_with_membership(lines: bytes) -> Iterator[Header | Trailer]:
-    """Yield the headers and trailers in `lines` that contain a membership. Raises: LineError."""
+    """Yield the headers and trailers in `lines` that contain a membership.
+
+    Raises: MalformedLineError.
+    """
     offset = lines.find(_MEMBERSHIP_PREFIX)
     while offset != -1:
         start, stop = lines.rfind(b"\n", 0, offset) + 1, lines.find(b"\n", offset) + 1
@@ -397,22 +408,24 @@ def lines_with_membership(lines: bytes) -> Iterator[Header | Trailer]:
 
 
 def parse_trailer(line: bytes) -> Trailer:
-    """Parse any trailer line, including its newline. `PLAIN_TRAILER` is faster for the usual ones.
+    """Parse any trailer line, including its newline.
+
+    `PLAIN_TRAILER_PATTERN` is faster for the usual ones.
 
     Raises:
-        LineError: the line is not a valid trailer.
+        MalformedLineError: the line is not a valid trailer.
     """
-    start = _TRAILER_START.match(line)
-    stop = _TRAILER_STOP.fullmatch(line, max(0, len(line) - _TRAILER_STOP_BYTES))
+    start = _TRAILER_START_PATTERN.match(line)
+    stop = _TRAILER_SUFFIX_PATTERN.fullmatch(line, max(0, len(line) - _TRAILER_SUFFIX_BYTES))
     if start is None or stop is None or start.end() > stop.start():
-        raise LineError("the batch trailer is malformed")
+        raise MalformedLineError("the batch trailer is malformed")
     first, last, epoch, commit, time = start.groups()
     prev, hash_ = stop.groups()
     rest = line[start.end() : stop.start()]
     optional_fields = _parse_optional_fields(rest, _TRAILER_FIXED_FIELDS)
     seal = optional_fields.get("seal", False)
     if "seal" in optional_fields and seal is not True:
-        raise LineError('the trailer\'s "seal" field must be true if it is present')
+        raise MalformedLineError('the trailer\'s "seal" field must be true if it is present')
     return Trailer(
         EntryId(int(first)),
         EntryId(int(last)),
@@ -430,15 +443,15 @@ def parse_trailer(line: bytes) -> Trailer:
 
 def without_keys_and_topics(line: bytes) -> bytes:
     """Remove the keys and topics from a trailer line, so that parsing the rest is fast."""
-    plain = PLAIN_TRAILER.fullmatch(line)
-    start, stop = (-1, -1) if plain is None else plain.span(_TRAILER_GROUP_KEYS_AND_TOPICS)
+    plain = PLAIN_TRAILER_PATTERN.fullmatch(line)
+    start, stop = (-1, -1) if plain is None else plain.span(_TRAILER_KEYS_AND_TOPICS_GROUP)
     return line if start == -1 else line[: start - 1] + line[stop:]
 
 
 def parse_plain_keys_and_topics(
     encoded: bytes | None, *, first: int, last: int
 ) -> tuple[Mapping[EntryId, str], bytes] | None:
-    """Split a group captured by `PLAIN_TRAILER` into parsed keys and still encoded topics.
+    """Split a group captured by `PLAIN_TRAILER_PATTERN` into parsed keys and still encoded topics.
 
     Returns None if the group is invalid, not canonical or not plain ASCII. The caller must then use
     `parse_trailer`.
@@ -465,7 +478,7 @@ def parse_plain_keys_and_topics(
 
 def _is_json(encoded: bytes) -> bool:
     try:
-        _skip_json(encoded)
+        _validate_json_syntax(encoded)
         encoded.decode()
     except (msgspec.DecodeError, UnicodeDecodeError):
         return False
@@ -536,11 +549,11 @@ def parse_header(line: bytes) -> Header:
     caller checks the batch's hash first, and then calls `reject_newer_format`.
 
     Raises:
-        LineError: the line is not a valid header.
+        MalformedLineError: the line is not a valid header.
     """
-    match = _ANY_HEADER.fullmatch(line)
+    match = _HEADER_LINE_PATTERN.fullmatch(line)
     if match is None:
-        raise LineError("the segment's header line is malformed")
+        raise MalformedLineError("the segment's header line is malformed")
     version, log_id, first, rest, prev = match.groups(b"")
     optional_fields = _parse_optional_fields(rest, _HEADER_FIXED_FIELDS)
     topics_from = optional_fields.get("topics_from")
@@ -559,11 +572,11 @@ def membership_after(line: Header | Trailer, previous: Members | None) -> Member
     """Return the membership in effect after `line`, given the one `previous` before it.
 
     Raises:
-        LineError: the membership in the line cannot follow `previous`.
+        MalformedLineError: the membership in the line cannot follow `previous`.
     """
     if isinstance(line, Header):
         if previous not in (None, line.members):
-            raise LineError("the header line does not repeat the latest membership")
+            raise MalformedLineError("the header line does not repeat the latest membership")
         return line.members
     if line.members is None:
         return previous
@@ -574,9 +587,13 @@ def membership_after(line: Header | Trailer, previous: Members | None) -> Member
     )
     is_trim = number == before == 0 and first_id > NO_ENTRY
     if number <= before and not is_trim:
-        raise LineError(f"membership number {number} is not above the previous number {before}")
+        raise MalformedLineError(
+            f"membership number {number} is not above the previous number {before}"
+        )
     if first_id < first_before:
-        raise LineError(f"the log start moves back from entry {first_before} to entry {first_id}")
+        raise MalformedLineError(
+            f"the log start moves back from entry {first_before} to entry {first_id}"
+        )
     return line.members
 
 
@@ -604,7 +621,7 @@ def _parse_optional_fields(rest: bytes, fixed: frozenset[str]) -> dict[str, obje
     if not rest:
         return {}
     if not rest.startswith(b","):
-        raise LineError("the line is malformed")
+        raise MalformedLineError("the line is malformed")
     try:
         fields = json.loads(
             (b"{" + rest[1:] + b"}").decode(),
@@ -613,12 +630,14 @@ def _parse_optional_fields(rest: bytes, fixed: frozenset[str]) -> dict[str, obje
             parse_int=_parse_integer,
         )
     except (ValueError, RecursionError) as error:
-        raise LineError(f"a field of the line is not valid JSON: {error}") from error
+        raise MalformedLineError(f"a field of the line is not valid JSON: {error}") from error
     assert isinstance(fields, dict), fields
     if not fields:
-        raise LineError("the line has a comma with no field after it")
+        raise MalformedLineError("the line has a comma with no field after it")
     if not fixed.isdisjoint(fields):
-        raise LineError(f"the fields {sorted(fixed & fields.keys())} appear twice in the line")
+        raise MalformedLineError(
+            f"the fields {sorted(fixed & fields.keys())} appear twice in the line"
+        )
     return cast(dict[str, object], fields)
 
 
@@ -645,23 +664,25 @@ def _parse_keys(
         return NO_KEYS
     raw_keys = optional_fields["keys"]
     if not isinstance(raw_keys, dict):
-        raise LineError('the "keys" field of the batch trailer is not a JSON object')
+        raise MalformedLineError('the "keys" field of the batch trailer is not a JSON object')
     keys: dict[EntryId, str] = {}
     for name, key in raw_keys.items():
         if not _is_number(name) or not first <= int(name) <= last:
-            raise LineError(
+            raise MalformedLineError(
                 f'the trailer\'s "keys" contains {name!r}, which is not an id in the batch'
             )
         if not isinstance(key, str):
-            raise LineError(f"the key of entry {name} is not a string")
+            raise MalformedLineError(f"the key of entry {name} is not a string")
         try:
             size = len(key.encode())
         except UnicodeEncodeError as error:
-            raise LineError(
+            raise MalformedLineError(
                 f"the key of entry {name} is not valid Unicode: it contains a lone surrogate"
             ) from error
         if size > KEY_BYTES_MAX:
-            raise LineError(f"the key of entry {name} is longer than {KEY_BYTES_MAX} bytes")
+            raise MalformedLineError(
+                f"the key of entry {name} is longer than {KEY_BYTES_MAX} bytes"
+            )
         keys[EntryId(int(name))] = key
     return keys
 
@@ -688,7 +709,7 @@ def _parse_required_fields(
         return (), None
     required_fields = optional_fields["must"]
     if not isinstance(required_fields, dict):
-        raise LineError('the "must" field of the header or trailer is not a JSON object')
+        raise MalformedLineError('the "must" field of the header or trailer is not a JSON object')
     try:
         members = msgspec.convert(required_fields.get("members"), Members)
         encoded = _encode_members(members)[:-1]

@@ -16,7 +16,7 @@ from replog.core.errors import TrimmedError
 from replog.core.topics import NO_TOPICS, Topics
 from replog.core.types import NO_ENTRY, EntryId
 from replog.storage.cache import SizedCache
-from replog.storage.format import LineError, entry_line, parse_trailer
+from replog.storage.format import MalformedLineError, entry_line, parse_trailer
 from replog.storage.lookup import (
     OpenSegment,
     batch_of,
@@ -31,7 +31,7 @@ from replog.storage.segments import Segment
 _WINDOW_BYTES = 1024 * 1024
 _KEYS_PREFIX = b',"keys":{'
 """Start of a trailer's "keys" field. Quotes are escaped in messages, so it cannot occur there."""
-_PLAIN_KEYS = re.compile(rb'\{(?:"[1-9][0-9]{0,17}":"[ !#-\[\]-~]+",?)+\}')
+_ASCII_KEYS_PATTERN = re.compile(rb'\{(?:"[1-9][0-9]{0,17}":"[ !#-\[\]-~]+",?)+\}')
 """Matches printable ASCII keys, so that they can be decoded without parsing the whole trailer.
 
 This is eight times faster, which matters because a new leader reads up to 100,000 trailers before
@@ -204,14 +204,14 @@ def _keys_of_segment(
             continue
         at = window.find(_KEYS_PREFIX, 0, lines_end)
         while at != -1:
-            plain = _PLAIN_KEYS.match(window, at + len(_KEYS_PREFIX) - 1)
+            plain = _ASCII_KEYS_PATTERN.match(window, at + len(_KEYS_PREFIX) - 1)
             if plain is not None:
                 yield _decode_keys(plain[0])
             else:
                 start, stop = window.rfind(b"\n", 0, at) + 1, window.find(b"\n", at) + 1
                 try:
                     yield parse_trailer(window[start:stop]).keys
-                except LineError as error:
+                except MalformedLineError as error:
                     raise open_segment.corruption_error() from error
             at = window.find(_KEYS_PREFIX, at + 1, lines_end)
         offset += lines_end

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from replog.core.types import EntryId, Epoch, Head, LogId
 from replog.storage.batches import (
-    NEXT_TRAILER,
+    NEWLINE_AND_TRAILER_PREFIX,
     BadRange,
     BatchBoundary,
     boundary_before,
@@ -25,11 +25,11 @@ from replog.storage.files import (
 )
 from replog.storage.format import (
     BATCH_BYTES_MAX,
-    HASH_AND_END_BYTES,
     HEADER_PREFIX,
     TRAILER_PREFIX,
+    UNHASHED_SUFFIX_BYTES,
     Header,
-    LineError,
+    MalformedLineError,
     Trailer,
     parse_header,
     parse_trailer,
@@ -40,7 +40,7 @@ from replog.storage.segments import VERIFY_STEP_BYTES, Segment, read_verified_ru
 _HEADER_READ_BYTES = 2048
 """Twice the size of a segment header with five members."""
 
-_FIRST_ID = re.compile(rb'\{"(?:id|batch":\{"first)":([1-9][0-9]{0,15}),')
+_FIRST_ID_PATTERN = re.compile(rb'\{"(?:id|batch":\{"first)":([1-9][0-9]{0,15}),')
 _TAIL_READ_BYTES = 1024
 _SEARCH_BYTES_MAX = 128 * 1024 * 1024
 """In larger files, recovery does not search for valid batches after an invalid one."""
@@ -93,7 +93,7 @@ def quick_check(
     try:
         header = read_header(file)
         trailer = _read_last_batch(file, segment_file)
-    except (OSError, LineError):
+    except (OSError, MalformedLineError):
         return None
     if (
         trailer is None
@@ -125,7 +125,7 @@ def read_start_boundary(
     """Return the boundary before the log's first segment, or None if its first batch is invalid."""
     try:
         header = read_header(file)
-    except (OSError, LineError):
+    except (OSError, MalformedLineError):
         return None
     if (header.log_id, header.first_id) != (log_id, segment_file.first_id):
         return None
@@ -137,7 +137,7 @@ def read_start_boundary(
 
 
 def read_header(file: File) -> Header:
-    """Read and parse the header of a segment file. Raises: LineError, OSError."""
+    """Read and parse the header of a segment file. Raises: MalformedLineError, OSError."""
     return parse_header(read_header_line(file))
 
 
@@ -166,7 +166,7 @@ def read_last_trailer(file: File, size: int) -> Trailer | None:
     slow down every start and every backup.
 
     Raises:
-        LineError: the trailer is invalid.
+        MalformedLineError: the trailer is invalid.
         OSError: the file cannot be read.
     """
     read_size = _TAIL_READ_BYTES
@@ -190,12 +190,12 @@ def _read_last_batch(file: File, segment_file: SegmentFile) -> Trailer | None:
         tail = file.read_at(max(0, segment_file.size - size), min(segment_file.size, size))
         start = tail.rfind(b'{"id":%d,' % trailer.first_id)
         if trailer.last_id < trailer.first_id:  # an empty batch that seals an aged segment
-            start = tail.rfind(NEXT_TRAILER) + 1
-        is_first_batch = start != -1 and tail.find(NEXT_TRAILER, 0, start) == -1
+            start = tail.rfind(NEWLINE_AND_TRAILER_PREFIX) + 1
+        is_first_batch = start != -1 and tail.find(NEWLINE_AND_TRAILER_PREFIX, 0, start) == -1
         if trailer.first_id == segment_file.first_id and is_first_batch:
             start = 0 if size >= segment_file.size else -1  # the first batch includes the header
         if start != -1:
-            stop = len(tail) - HASH_AND_END_BYTES
+            stop = len(tail) - UNHASHED_SUFFIX_BYTES
             digest = chain_hash(unhexlify(trailer.prev), tail, start, stop)
             return trailer if digest == unhexlify(trailer.hash) else None
         if size >= min(segment_file.size, BATCH_BYTES_MAX):
@@ -251,9 +251,9 @@ def _start_boundary(
     try:
         prefix, stop = _read_file_start(file)
         header = parse_header(prefix[:stop])
-    except (OSError, LineError):
+    except (OSError, MalformedLineError):
         return start
-    first = _FIRST_ID.match(prefix, stop)
+    first = _FIRST_ID_PATTERN.match(prefix, stop)
     if header.first_id != named_id and first is not None and int(first[1]) != named_id:
         return None
     if follows and header.prev == before.head.hash.hex().encode():
@@ -308,13 +308,13 @@ def _next_valid_boundary(
             return None
         try:
             trailer = parse_trailer(payload[trailer_offset:stop])
-        except LineError:
+        except MalformedLineError:
             trailer_offset += 1
             continue
         start = _batch_start(payload, trailer, trailer_offset)
         if start is not None and _is_in_id_range(segment_file, trailer):
             prev = unhexlify(trailer.prev)
-            digest = chain_hash(prev, payload, start, stop - HASH_AND_END_BYTES)
+            digest = chain_hash(prev, payload, start, stop - UNHASHED_SUFFIX_BYTES)
             if digest == unhexlify(trailer.hash):
                 head = Head(Epoch(0), EntryId(trailer.first_id - 1), prev)
                 return BatchBoundary(offset + start, head, b"")

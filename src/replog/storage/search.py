@@ -18,7 +18,7 @@ from typing import Final, cast
 import msgspec
 
 from replog.core.types import EntryId
-from replog.storage.batches import TRAILER_LINE
+from replog.storage.batches import TRAILER_LINE_PATTERN
 from replog.storage.format import (
     ENTRY_END,
     ENTRY_PREFIX,
@@ -34,13 +34,13 @@ from replog.storage.segment_set import SegmentSet
 SCAN_BYTES: Final = 512 * 1024
 """One step reads this much, or one batch if that is larger. It holds the GIL for about 1 ms."""
 
-FEW_MATCHES: Final = 100
+SKIP_AHEAD_MATCHES_MAX: Final = 100
 """After this many matches in one step, it is faster to test each line than to skip ahead."""
 
-_ENTRY_ID: Final = re.compile(rb'\{"id":([0-9]+),')
-_TRAILER: Final = re.compile(b"(%b)" % TRAILER_LINE.pattern)
-_PART_OF_ENVELOPE: Final = re.compile(rb"[{}]|i?d|i|:?[0-9]*,?")
-_ASCII: Final = bytes(range(128))
+_ENTRY_ID_PATTERN: Final = re.compile(rb'\{"id":([0-9]+),')
+_TRAILER_SPLIT_PATTERN: Final = re.compile(b"(%b)" % TRAILER_LINE_PATTERN.pattern)
+_JSON_ENVELOPE_FRAGMENT_PATTERN: Final = re.compile(rb"[{}]|i?d|i|:?[0-9]*,?")
+_ASCII_BYTE_VALUES: Final = bytes(range(128))
 
 
 class _Entry(msgspec.Struct, frozen=True, gc=False):
@@ -88,19 +88,21 @@ def scan(
         payload = payload[payload.index(entry_prefix(first)) :]
         author = search_filter.by
         has_author = author is not None and encode_message(author) in payload
-        parts = (_TRAILER if has_author else TRAILER_LINE).split(payload)
+        parts = (_TRAILER_SPLIT_PATTERN if has_author else TRAILER_LINE_PATTERN).split(payload)
         batches = parts[::2] if has_author else parts
         lines = b"".join(batches)
         if lines.count(ENTRY_END) != end.head.last_id + 1 - first:
             raise ValueError("entry lines are missing")
         if author is not None:
-            lines = _by_author(batches, parts[1::2], author) if has_author else b""
+            lines = _filter_by_author(batches, parts[1::2], author) if has_author else b""
         if last < end.head.last_id:
             lines = lines_between(lines, first, last)
         if among is not None and len(among := among[: bisect_right(among, last)]) <= last - first:
-            lines = lines_among(lines, among)
+            lines = lines_with_ids(lines, among)
         if search_filter.contains is not None:
-            select = _containing_ignoring_case if search_filter.ignores_case else _containing
+            select = (
+                _filter_by_text_ignoring_case if search_filter.ignores_case else _filter_by_text
+            )
             lines = select(lines, search_filter.contains)
     return lines, last
 
@@ -111,7 +113,7 @@ def entry_ids(lines: bytes) -> Sequence[EntryId]:
         consecutive = range(_id_at(lines, 0), last_entry_id(lines) + 1)
         if len(consecutive) == lines.count(ENTRY_END):
             return cast("Sequence[EntryId]", consecutive)
-    return cast("Sequence[EntryId]", [*map(int, _ENTRY_ID.findall(lines))])
+    return cast("Sequence[EntryId]", [*map(int, _ENTRY_ID_PATTERN.findall(lines))])
 
 
 def lines_between(lines: bytes, first: EntryId, last: EntryId) -> bytes:
@@ -120,7 +122,7 @@ def lines_between(lines: bytes, first: EntryId, last: EntryId) -> bytes:
     return lines[bisect_left(offsets, first, key=key) : bisect_right(offsets, last, key=key)]
 
 
-def lines_among(lines: bytes, ids: Sequence[EntryId]) -> bytes:
+def lines_with_ids(lines: bytes, ids: Sequence[EntryId]) -> bytes:
     """Return those of the ascending entry lines that have one of `ids`."""
     return b"".join(compress(BytesIO(lines), map(set(ids).__contains__, entry_ids(lines))))
 
@@ -131,7 +133,7 @@ def _id_at(lines: bytes, offset: int) -> EntryId:
     return EntryId(int(lines[start : lines.index(b",", start)]))
 
 
-def _by_author(batches: list[bytes], trailers: list[bytes], author: str) -> bytes:
+def _filter_by_author(batches: list[bytes], trailers: list[bytes], author: str) -> bytes:
     """Return the lines that `author` appended, given the lines and the trailer of each batch."""
     name = encode_message(author)
     only_author, matches = b',"by":%b,' % name, list[bytes]()
@@ -149,7 +151,7 @@ def _by_author(batches: list[bytes], trailers: list[bytes], author: str) -> byte
     return b"".join(matches)
 
 
-def _containing(lines: bytes, text: str) -> bytes:
+def _filter_by_text(lines: bytes, text: str) -> bytes:
     """Return the lines whose message contains `text`.
 
     Messages are stored as canonical JSON, so each match contains the encoded text.
@@ -162,10 +164,10 @@ def _containing(lines: bytes, text: str) -> bytes:
     return found
 
 
-def _containing_ignoring_case(lines: bytes, text: str) -> bytes:
+def _filter_by_text_ignoring_case(lines: bytes, text: str) -> bytes:
     folded = text.casefold()
     encoded = encode_message(folded)[1:-1]
-    non_ascii = "" if lines.isascii() else lines.translate(None, _ASCII).decode()
+    non_ascii = "" if lines.isascii() else lines.translate(None, _ASCII_BYTE_VALUES).decode()
     if non_ascii == non_ascii.casefold():  # Then `lower` folds the lines, and is ten times faster.
         lowered = lines.lower()
         found = _lines_containing(encoded, lines, searched=lowered)
@@ -179,7 +181,7 @@ def _containing_ignoring_case(lines: bytes, text: str) -> bytes:
 def _lines_containing(encoded: bytes, lines: bytes, *, searched: bytes) -> bytes:
     """Return the lines for which `searched`, which has the same offsets, contains `encoded`."""
     matches, stop = list[bytes](), 0
-    while len(matches) < FEW_MATCHES:
+    while len(matches) < SKIP_AHEAD_MATCHES_MAX:
         if (index := searched.find(encoded, stop)) == -1:
             return b"".join(matches)
         start, stop = lines.rfind(b"\n", 0, index) + 1, lines.index(b"\n", index) + 1
@@ -195,7 +197,7 @@ def _lines_containing(encoded: bytes, lines: bytes, *, searched: bytes) -> bytes
 def _may_be_false_match(encoded: bytes, lines: bytes) -> bool:
     """Return whether `encoded` can occur outside a message, or start inside an escape sequence."""
     return (
-        _PART_OF_ENVELOPE.fullmatch(encoded) is not None
+        _JSON_ENVELOPE_FRAGMENT_PATTERN.fullmatch(encoded) is not None
         or encoded in b"message"
         or (encoded[0] in b"\\bfnrtu" and b"\\" + encoded in lines)
         or (encoded[0] in b"0123456789abcdef" and b"\\u00" in lines)

@@ -14,7 +14,7 @@ from replog.core.messages import Damage
 from replog.core.types import EntryId, Head, LogId
 from replog.storage.batches import GENESIS_BOUNDARY, BadRange, BatchBoundary
 from replog.storage.files import DataFiles, File, FileRange, parse_segment_name, segment_name
-from replog.storage.node_state import NO_MARK, DurableMark, mark_at
+from replog.storage.node_state import NO_MARK, DurableMark, durable_mark_at
 from replog.storage.scan import (
     FileScan,
     SegmentFile,
@@ -70,7 +70,8 @@ class LogSurvey:
         gaps: the damaged ranges between valid runs, in id order.
         last_valid_end: the end of the last valid run. It equals `end` if there are no gaps.
         tail: any bytes after `last_valid_end` in the last file.
-        next_name, next_offset: the file and offset where the batch after `last_valid_end` belongs.
+        next_segment_name, next_offset: the file and offset where the batch after `last_valid_end`
+            belongs.
     """
 
     files: tuple[SegmentFile, ...]
@@ -81,7 +82,7 @@ class LogSurvey:
     gaps: tuple[Gap, ...]
     last_valid_end: BatchBoundary
     tail: Tail | None
-    next_name: str
+    next_segment_name: str
     next_offset: int
 
     @property
@@ -101,7 +102,9 @@ class LogSurvey:
         return None
 
 
-def bounded_damage(before: Head, last_id: EntryId, name: str, offset: int, reason: str) -> Damage:
+def damage_with_known_end(
+    before: Head, last_id: EntryId, name: str, offset: int, reason: str
+) -> Damage:
     """Return a damaged range whose last id is known."""
     return Damage(before, last_id, name, offset, reason, claimed_id=last_id)
 
@@ -123,7 +126,7 @@ def _chain_runs(
     segments: list[Segment] = []
     end, before = log_start, None
     for run in runs:
-        if not _follows(before, log_start, run):
+        if not _directly_follows(before, log_start, run):
             gaps.append(_gap_between(before, log_start, run, faults))
         if not gaps:
             segments.append(
@@ -142,7 +145,7 @@ def _chain_runs(
         gaps=tuple(gaps),
         last_valid_end=end_of_last,
         tail=_find_tail(files[-1], before, end_of_last, faults) if files else None,
-        next_name=name,
+        next_segment_name=name,
         next_offset=offset,
     )
 
@@ -159,7 +162,7 @@ def _consistent_runs(
         index for index, run in enumerate(runs) if mark is not None and _contains_mark(run, mark)
     )
     trusted = max(marked_indexes, default=len(runs) - 1)
-    while trusted > 0 and _follows(runs[trusted - 1], log_start, runs[trusted]):
+    while trusted > 0 and _directly_follows(runs[trusted - 1], log_start, runs[trusted]):
         trusted -= 1
     consistent: list[ValidRun] = []
     for at, run in enumerate(runs):
@@ -169,7 +172,7 @@ def _consistent_runs(
     return consistent
 
 
-def _follows(before: ValidRun | None, log_start: BatchBoundary, run: ValidRun) -> bool:
+def _directly_follows(before: ValidRun | None, log_start: BatchBoundary, run: ValidRun) -> bool:
     """Return whether `run` directly continues `before`, or the log start if `before` is None.
 
     Two runs in the same file never do, because only invalid bytes split a file into runs.
@@ -186,7 +189,7 @@ def _may_follow(before: ValidRun | None, log_start: BatchBoundary, run: ValidRun
 
     A gap consists of missing entries, or of missing batches that have no entries.
     """
-    if _follows(before, log_start, run):
+    if _directly_follows(before, log_start, run):
         return True
     start, end = run.start, before.stop if before else log_start
     if start.head.last_id == end.head.last_id:
@@ -212,7 +215,7 @@ def _gap_between(
     else:
         reason = "the segment file is too short: batches are missing from its end"
     end = before.stop if before else log_start
-    return Gap(bounded_damage(end.head, run.start.head.last_id, name, offset, reason), run)
+    return Gap(damage_with_known_end(end.head, run.start.head.last_id, name, offset, reason), run)
 
 
 def _position_after(last: ValidRun | None, log_start: BatchBoundary) -> tuple[str, int]:
@@ -347,7 +350,9 @@ def survey_segment(file: File, segment: Segment, *, log_id: LogId) -> SegmentSur
     valid_prefix = result.segments[0] if result.segments else None
     last = result.last_valid_end.head
     if last != end:
-        if not mark_at((segment,), result.last_valid_end).may_precede(mark_at((segment,), stop)):
+        if not durable_mark_at((segment,), result.last_valid_end).may_precede(
+            durable_mark_at((segment,), stop)
+        ):
             return SegmentSurvey(
                 None,
                 (
@@ -361,11 +366,13 @@ def survey_segment(file: File, segment: Segment, *, log_id: LogId) -> SegmentSur
             if result.tail
             else "the segment file is too short: batches are missing from its end"
         )
-        name, offset = result.next_name, result.next_offset
-        damage.append(bounded_damage(last, end.last_id, name, offset, reason))
+        name, offset = result.next_segment_name, result.next_offset
+        damage.append(damage_with_known_end(last, end.last_id, name, offset, reason))
     return SegmentSurvey(valid_prefix, tuple(damage))
 
 
 def whole_segment_damage(segment: Segment, reason: str) -> Damage:
     """Return a damaged range that covers the whole segment."""
-    return bounded_damage(segment.start.head, segment.stop.head.last_id, segment.name, 0, reason)
+    return damage_with_known_end(
+        segment.start.head, segment.stop.head.last_id, segment.name, 0, reason
+    )

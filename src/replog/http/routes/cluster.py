@@ -33,7 +33,7 @@ from replog.node.node import Node
 from replog.node.status import Happening, Health, Role, Second, field_doc
 from replog.node.timeline import EVENTS_MAX
 from replog.storage.entry_metadata import MetadataFields
-from replog.storage.topic_index import EVERY_ENTRY
+from replog.storage.topic_index import MATCH_ALL_FILTER
 from replog.tokens import Right, TokenIdentity
 
 CLUSTER_PATH: Final = "/cluster"
@@ -377,7 +377,7 @@ class ClusterReporter:
         return tuple(item.truncated_to(query.cut) for item in self._entries.values())
 
     async def _read_entries(self, first: EntryId, last: EntryId) -> list[ShownEntry]:
-        lines = self._node.topics.entries(EVERY_ENTRY, first, last, _METADATA_FIELDS)
+        lines = self._node.topics.entries(MATCH_ALL_FILTER, first, last, _METADATA_FIELDS)
         return [entry async for chunk in lines for entry in _parse_truncated_entries(chunk)]
 
 

@@ -49,7 +49,7 @@ from replog.node.reads import ReadInterruptedError
 from replog.node.search import Search
 from replog.node.status import ReadPoint, ReadRequirements
 from replog.storage.format import last_entry_id
-from replog.storage.topic_index import EVERY_ENTRY
+from replog.storage.topic_index import MATCH_ALL_FILTER
 
 log = logging.getLogger("replog.http")
 
@@ -164,13 +164,13 @@ async def _search_range(
 ) -> _MatchRange:
     """Return the id range of a search. It starts at a match, so the response can start quickly."""
     if request.last:
-        start = await search.start_of_last_matches(request.last, first, end)
+        start = await search.first_id_of_last_n_matches(request.last, first, end)
     else:
         start = (await search.page_bounds(first, end, 0))[1] or NO_ENTRY
     if not start:
         return _NO_MATCH
     if request.limit is None:
-        return _MatchRange(start, await search.start_of_last_matches(1, start, end), None)
+        return _MatchRange(start, await search.first_id_of_last_n_matches(1, start, end), None)
     return _MatchRange(start, *await search.page_bounds(start, end, request.limit))
 
 
@@ -220,7 +220,7 @@ class ReadRoutes:
         request = parse_request(scope["path"], scope["query_string"])
         read_headers = parse_read_headers(scope["headers"])
         await discard_body(receive)
-        if request.search is not None or request.topic not in {None, EVERY_ENTRY}:
+        if request.search is not None or request.topic not in {None, MATCH_ALL_FILTER}:
             await self._read_filtered(request, read_headers, scope, send)
             return
         if request.wait_s is not None:
@@ -253,7 +253,7 @@ class ReadRoutes:
         self, request: ReadRequest, read_headers: ReadHeaders, scope: Scope, send: Send
     ) -> None:
         """Serve a read with a topic filter or search terms. Raises: HttpError."""
-        topics, topic = self._node.topics, request.topic or EVERY_ENTRY
+        topics, topic = self._node.topics, request.topic or MATCH_ALL_FILTER
         search = None if request.search is None else Search(topics, request.search, request.topic)
         try:
             if request.wait_s is not None:
@@ -296,8 +296,8 @@ class ReadRoutes:
     ) -> _MatchRange:
         topics = self._node.topics
         if request.last:
-            first = await topics.start_of_last_matches(topic, request.last, end)
-        last = await topics.start_of_last_matches(topic, 1, end)
+            first = await topics.first_id_of_last_n_matches(topic, request.last, end)
+        last = await topics.first_id_of_last_n_matches(topic, 1, end)
         if not last or last < first:
             return _NO_MATCH
         if request.limit is None:

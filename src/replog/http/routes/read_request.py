@@ -28,10 +28,10 @@ from replog.http.problems import (
 from replog.http.responses import LOGS_PATH, LOGS_PATH_PREFIX
 from replog.http.routes.append_options import why_topic_is_invalid
 from replog.node.status import NO_READ_REQUIREMENTS, ReadRequirements
-from replog.storage.entry_metadata import MERKLE_LEAF_FIELDS, TOPIC_ONLY, MetadataFields
+from replog.storage.entry_metadata import MERKLE_LEAF_FIELDS, TOPIC_FIELD_ONLY, MetadataFields
 from replog.storage.format import TOPIC_BYTES_MAX
 from replog.storage.search import SearchFilter
-from replog.storage.topic_index import EVERY_ENTRY
+from replog.storage.topic_index import MATCH_ALL_FILTER
 
 CONSISTENCY_TIMEOUT_S = 10
 """The default time that a read waits for its consistency requirements."""
@@ -136,7 +136,7 @@ _LEVEL_PARAMETER = enum_parameter(
 
 
 def _topic_filter(text: str) -> str | None:
-    is_valid = text == EVERY_ENTRY or why_topic_is_invalid(text.removesuffix("*")) is None
+    is_valid = text == MATCH_ALL_FILTER or why_topic_is_invalid(text.removesuffix("*")) is None
     return text if is_valid else None
 
 
@@ -203,8 +203,8 @@ def resolve_filter_and_fields(
 ) -> tuple[str | None, MetadataFields]:
     """Return the topic filter and the metadata fields. A filter of None means a plain read."""
     if metadata_fields is None:
-        return topic, TOPIC_ONLY
-    return topic or EVERY_ENTRY, metadata_fields if topic is None else replace_in(
+        return topic, TOPIC_FIELD_ONLY
+    return topic or MATCH_ALL_FILTER, metadata_fields if topic is None else replace_in(
         metadata_fields, topic=True
     )
 
@@ -315,7 +315,7 @@ class ReadRequest:
     next_link_query: str = ""
     is_single_entry: bool = False
     topic: str | None = None
-    metadata_fields: MetadataFields = TOPIC_ONLY
+    metadata_fields: MetadataFields = TOPIC_FIELD_ONLY
     until_ms: int | None = None
     search: SearchFilter | None = None
 

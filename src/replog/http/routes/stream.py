@@ -44,9 +44,9 @@ from replog.http.routes.read_request import (
 from replog.http.routes.topic_router import TopicRouter, TopicWatch, wake
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
-from replog.storage.entry_metadata import TOPIC_ONLY, MetadataFields
+from replog.storage.entry_metadata import TOPIC_FIELD_ONLY, MetadataFields
 from replog.storage.format import ENTRY_PREFIX, last_entry_id
-from replog.storage.topic_index import EVERY_ENTRY, TopicsNotReadyError
+from replog.storage.topic_index import MATCH_ALL_FILTER, TopicsNotReadyError
 
 log = logging.getLogger("replog.http")
 
@@ -212,7 +212,7 @@ class StreamSelection:
     """
 
     topic: str | None = None
-    metadata_fields: MetadataFields = TOPIC_ONLY
+    metadata_fields: MetadataFields = TOPIC_FIELD_ONLY
 
 
 WHOLE_LOG: Final = StreamSelection()
@@ -502,7 +502,7 @@ class StreamRoutes:
     ) -> None:
         """Send entries from `next_id` on until the node ends the stream, then send the reason."""
         reason = StreamEndReason.STOPPING
-        if selection.topic is None or selection.topic == EVERY_ENTRY:
+        if selection.topic is None or selection.topic == MATCH_ALL_FILTER:
             chunks = self._log_chunks(next_id, stream_format, selection)
         else:
             chunks = self._topic_chunks(next_id, stream_format, selection, selection.topic)
