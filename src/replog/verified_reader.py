@@ -49,7 +49,8 @@ MASTER_CONFIRM_TIMEOUT_S = 3.0
 """How long a node gets to confirm with the master that it is up to date."""
 
 CACHED_POSITIONS_MAX = 16
-"""How many recent read positions are kept for `seek`. The mirror never has more reads in flight."""
+"""How many recent read positions are cached, so that `seek` can return to one without reading its
+segment from the start. `replog mirror` never goes back by more reads than this."""
 
 _NO_NEW_DATA_STATUSES = frozenset(
     {HTTPStatus.NOT_FOUND, HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE}
@@ -163,12 +164,15 @@ class VerifiedReader:
             self._positions.append(_ReadPosition(first, BatchBoundary(0, before, b"")))
 
     def rewind(self, listing: SegmentListing, next_id: int) -> None:
-        """Like `seek`, but forget what was read, because the log may be a different one."""
+        """Like `seek`, but drop the cached read positions, in case the log has been replaced."""
         self._positions.clear()
         self.seek(listing, next_id)
 
     async def read(self) -> list[VerifiedEntry]:
-        """Return the next entries, or none at the end of the log. Raises: as `read_batches`."""
+        """Return the next entries, or none at the end of the log.
+
+        This raises the same errors as `read_batches`.
+        """
         while True:
             body, batches = await self.read_batches()
             if not batches:
@@ -214,7 +218,7 @@ class VerifiedReader:
             return body, run.batches
 
     async def _fetch_bytes_after(self, position: _ReadPosition) -> tuple[bytes, str]:
-        """Return the committed bytes that follow, and the URL of the node that sent them."""
+        """Return the committed bytes after `position`, and the URL of the node that sent them."""
         start = position.end.offset
         headers = (("Range", f"bytes={start}-{start + self._read_bytes - 1}"),)
         try:

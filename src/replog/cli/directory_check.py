@@ -241,8 +241,8 @@ def find_difference(one: VerifiedDirectory, other: VerifiedDirectory) -> LogDiff
         finally:
             for file in files:
                 file.close()
-        # Comparing the common prefix is enough. If the shorter log ended inside a batch of the
-        # other, its trailer would already have differed.
+        # Only the bytes that both logs have are compared. If the logs split their entries into
+        # batches differently, a batch trailer within those bytes already differs.
     return None
 
 
@@ -378,7 +378,7 @@ class DirectoryReport:
 
     @property
     def relation(self) -> str:
-        """How the log compares with the reference, as text for the table's last column."""
+        """How this log compares with the reference directory's, as text for the last column."""
         name = self._reference.name
         if self.directory is self._reference:
             return ""

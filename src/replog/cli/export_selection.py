@@ -46,7 +46,8 @@ class ExportSelection:
 
     def _first_id_since(self, parameter: str, time: str) -> int:
         """Return the first id, of any topic, that was stored at or after `time`."""
-        # Send the time as `since` first, so that an error for an invalid time names that option.
+        # This extra request only validates the time. The lookup below sends it as `until`, so its
+        # error would name the wrong option.
         if parameter == "since":
             self._node.request(
                 "GET", path_with_query("/logs", {"since": time, "limit": 0, "topic": self._topic})
@@ -89,7 +90,7 @@ class ExportSelection:
         return omissions
 
     def leaves(self) -> Iterator[Leaf]:
-        """Yield the signed entries of the period.
+        """Yield the Merkle tree leaves of the period's entries that the notary has signed.
 
         Without a topic filter, the entries just before and after the period are included, to prove
         that it is complete.

@@ -21,18 +21,18 @@ TIMEOUT_S: Final = 15.0
 
 
 class DeliveryError(Exception):
-    """The receiver did not respond with a 2xx in time. The text never contains the URL."""
+    """The receiver did not respond with a 2xx in time. The error message omits the URL."""
 
 
 def parse_secrets(text: str | None) -> list[bytes]:
-    """Return the signing keys in a list of `whsec_` secrets that spaces separate; None has none.
+    """Parse space-separated `whsec_` secrets into signing keys. Return no keys for None.
 
     Raises:
         ValueError: the list is empty, or a secret is malformed. The text does not quote it.
     """
     if text is None:
         return []
-    if not text.strip():  # For example, the command that should have fetched the secret failed.
+    if not text.strip():  # An empty value may mean that a script failed to fetch the secret.
         raise ValueError(
             f"{SECRET_VARIABLE} is empty; set it to a whsec_ secret, or unset it to send "
             "unsigned requests"
@@ -52,7 +52,10 @@ def parse_secrets(text: str | None) -> list[bytes]:
 
 
 def check_url(url: str) -> None:
-    """Raise ValueError unless `url` can be a receiver. The text omits it: it may hold a secret."""
+    """Raise ValueError unless `url` is a valid webhook URL.
+
+    The error message omits the URL, which may contain a secret.
+    """
     with suppress(httpx2.InvalidURL):
         parts = httpx2.URL(url)
         if parts.scheme in {"http", "https"} and parts.host and 0 < (parts.port or 80) < 2**16:
@@ -92,7 +95,7 @@ class WebhookSender:
         self._thread.start()
 
     def send(self, entry: replog.Entry) -> None:
-        """Make one attempt. Raises: DeliveryError: the consumer should retry the entry."""
+        """Post the entry once. Raise `DeliveryError` if the consumer should retry it."""
         payload = {"id": entry.id, "topic": entry.topic, "message": entry.message}
         body = json.dumps(payload, ensure_ascii=False, separators=(",", ":")).encode()
         post = self._post(body, self._headers(entry.id, body))
@@ -114,7 +117,8 @@ class WebhookSender:
         try:
             async with asyncio.timeout(TIMEOUT_S), request as response:
                 status = response.status_code
-                # The status decides. The body is only read so that the connection can be reused.
+                # Success depends only on the status. The body is read so that the connection can be
+                # reused.
                 async for _ in response.aiter_raw():
                     pass
         except TimeoutError:

@@ -231,8 +231,8 @@ class BatchQueue:
             return inf
         if self._due_at is None:
             self._due_at = now + limits.linger_s
-        # `_added_bytes` grows faster than the request body, so the sender may wake too early. It
-        # then computes a new threshold.
+        # The wake-up threshold is measured in `_added_bytes`, which includes memory overhead. The
+        # sender may therefore wake before the batch is full, and then sets a new threshold.
         missing_bytes = limits.batch_bytes - self._body_bytes()
         self._wake_at_count = limits.batch_entries
         self._wake_at_bytes = self._added_bytes + missing_bytes

@@ -59,7 +59,7 @@ def _reject_if_forked(pid: int) -> None:
 # --- producers that are never closed ------------------------------------------------------------
 
 FINAL_FLUSH_TIMEOUT_S = 10.0
-"""How long to wait for each batch of a producer that was not closed."""
+"""How long to wait for each batch when flushing a producer that the program did not close."""
 
 
 class _FlushAtExitRegistry:
@@ -305,7 +305,10 @@ class Producer:
             self.finish(_flush_at_exit_registry.wait_s)
 
     def _wait(self, condition: Callable[[], bool], timeout_s: float | None = None) -> bool:
-        """Wait until the sender makes `condition` true; return False if it does not or cannot."""
+        """Wait for the sender thread to make `condition` true.
+
+        Return False after the timeout, or if waiting would deadlock.
+        """
         if condition():
             return True
         _reject_if_forked(self._pid)

@@ -348,7 +348,8 @@ class RoundFailures:
         return all(
             isinstance(error, ProblemError)
             and error.problem.name == "outcome-unknown"
-            # With an id, the error comes from a master without failover that has failed.
+            # An error that includes an entry id has another cause: the master has failed, and
+            # failover is disabled.
             and "id" not in error.problem.members
             for error in self.errors
         )
@@ -408,7 +409,7 @@ class AppendOutcomeTracker:
         self.may_be_stored = self.is_append
 
     def check_key_window(self, node: NodeStatus) -> None:
-        """Raise InDoubtError if a retry could store twice, because the key may have expired."""
+        """Raise InDoubtError if the idempotency key may have expired, so a retry is unsafe."""
         if self.last_id_before_append is None:
             if node.role != "master":
                 return
@@ -586,8 +587,8 @@ class Retrier:
             and outcome_tracker.involves_topics
         ):
             # The precondition may have failed because an earlier attempt stored this very append.
-            # Once the node has forgotten the key, it cannot recognise that, so check the key
-            # window.
+            # The node detects that only while it remembers the idempotency key, so check whether
+            # the key may have expired.
             health = await self._check_before_append(url, outcome_tracker, within_s=within_s)
             if not isinstance(health, NodeResponse):
                 return outcome_tracker.in_doubt_error(error)
