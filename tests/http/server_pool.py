@@ -21,7 +21,9 @@ from tests.http.raw import Connection, request_bytes
 from tests.support.cluster import UNUSED_TLS
 from tests.support.waiting import DEADLINE_S, wait_until
 
-LONG_TIMEOUTS = ClientTimeouts(headers_s=DEADLINE_S, body_s=DEADLINE_S, unread_s=DEADLINE_S)
+LONG_TIMEOUTS = ClientTimeouts(
+    headers_s=DEADLINE_S, body_s=DEADLINE_S, unread_response_s=DEADLINE_S
+)
 """Long timeouts, because a test's client can be slow on a busy machine."""
 
 

@@ -2,7 +2,13 @@
 
 import json
 
-from replog.lesson.recording import BURST_GAP_MS, CLIENT, Observation, Recording, parse_log_line
+from replog.lesson.recording import (
+    CLIENT,
+    EVENT_BURST_GAP_MS,
+    Observation,
+    Recording,
+    parse_log_line,
+)
 
 A, B, C = (f"http://127.0.0.1:{port}" for port in (8000, 8001, 8002))
 IDS = {"a": A, "b": B, "c": C}
@@ -44,8 +50,8 @@ def test_cause_is_shown_before_its_effect_regardless_of_log_order():
     recording.record(Observation(2, "stored", B, id=1))
     recording.record(Observation(2, "appended", A, id=1))
     recording.record(Observation(1, "request", A, "tea", 1, "tea"))
-    assert [*recording.take_frames(3 + BURST_GAP_MS - 1)] == [], "more may follow"
-    frames = [*recording.take_frames(3 + BURST_GAP_MS)]
+    assert [*recording.take_frames(3 + EVENT_BURST_GAP_MS - 1)] == [], "more may follow"
+    frames = [*recording.take_frames(3 + EVENT_BURST_GAP_MS)]
     assert kinds(frames) == ["request", "appended", "received", "stored", "acked"]
     assert [
         (message.sender, message.receiver) for frame in frames for message in frame.picture.messages
@@ -76,7 +82,7 @@ def test_an_election_is_shown_vote_by_vote():
 def test_observations_in_different_bursts_keep_their_time_order():
     recording = new_recording()
     recording.record(Observation(0, "delayed", B, id=3))
-    recording.record(Observation(BURST_GAP_MS + 1, "crashed", C))
+    recording.record(Observation(EVENT_BURST_GAP_MS + 1, "crashed", C))
     assert kinds(recording.take_frames(1000)) == ["delayed", "crashed"]
 
 
@@ -109,7 +115,7 @@ def test_entry_keeps_its_message_if_a_killed_node_did_not_log_it():
     recording = new_recording()
     recording.messages_by_id[7] = "plum"
     recording.record(Observation(1, "stored", B, id=7))
-    [frame] = recording.take_frames(1 + BURST_GAP_MS)
+    [frame] = recording.take_frames(1 + EVENT_BURST_GAP_MS)
     assert [row.message for row in frame.picture.nodes[1].log] == ["plum"]
 
 

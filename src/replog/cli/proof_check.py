@@ -30,7 +30,7 @@ def verify_proofs_and_exports(paths: Sequence[str], key: str, witnesses: Sequenc
     A signature mismatch takes precedence over a path that could not be checked.
     """
     for option, value in (("--key", key), *(("--witness", witness) for witness in witnesses)):
-        if not verify.KEY.search(value):
+        if not verify.KEY_REGEX.search(value):
             fail(f"{option} is not a complete verifier key: nothing was checked", ExitCode.USAGE)
     code = ExitCode.OK
     for path in paths:

@@ -68,7 +68,10 @@ def _check_contents(
         if not is_end and losses.is_corrupt(disk.node, disk.at):
             continue
         finding = observations.check_disk(disk)
-        if finding is None and (premature := observations.check_not_premature(disk)) is not None:
+        if (
+            finding is None
+            and (premature := observations.check_no_unsent_entries(disk)) is not None
+        ):
             yield premature
         if is_end:
             last, line_number = last_observed_id(disk), history.line_number(disk)
@@ -101,8 +104,8 @@ def _check_copy_counts(
     """
     acknowledgements = appends.acknowledgements
     trackers = [
-        _HighestAcknowledged(None),
-        *(_HighestAcknowledged(node) for node in history.nodes if losses.has_loss(node)),
+        _HighestAckTracker(None),
+        *(_HighestAckTracker(node) for node in history.nodes if losses.has_loss(node)),
     ]
     counted = 0
     for name, disks in snapshots.items():
@@ -112,7 +115,7 @@ def _check_copy_counts(
                 tracker.record(acknowledgements[counted], losses)
             counted += 1
         for tracker in trackers:
-            since = tracker.since_at(moment, losses)
+            since = tracker.last_loss_time(moment, losses)
             if since == tracker.since:
                 intact_disks = {
                     node: disk
@@ -124,7 +127,7 @@ def _check_copy_counts(
                 )
 
 
-class _HighestAcknowledged:
+class _HighestAckTracker:
     """Tracks the highest acknowledged append per write concern, since a given node last lost data.
 
     With `node=None`, it covers the whole history. An append that started after the loss must be
@@ -137,11 +140,11 @@ class _HighestAcknowledged:
         self.since = -inf
         self.by_node_count: dict[int, AppendAcknowledgement] = {}
 
-    def since_at(self, at: float, losses: DataLosses) -> float:
+    def last_loss_time(self, at: float, losses: DataLosses) -> float:
         return -inf if self._node is None else losses.last_loss_at(self._node, at)
 
     def record(self, acknowledgement: AppendAcknowledgement, losses: DataLosses) -> None:
-        since = self.since_at(acknowledgement.returned, losses)
+        since = self.last_loss_time(acknowledgement.returned, losses)
         if since != self.since:
             self.since, self.by_node_count = since, {}
         if acknowledgement.invoked_at > since:
@@ -153,7 +156,7 @@ class _HighestAcknowledged:
 def _check_under_replicated(
     history: History,
     observations: Observations,
-    tracker: _HighestAcknowledged,
+    tracker: _HighestAckTracker,
     intact_disks: dict[str, DiskRecord],
     snapshot: str,
 ) -> Iterator[HistoryFinding]:

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from math import inf
 
-from replog.history.disk_losses import REPAIR_FAULTS
+from replog.history.disk_losses import RECOVERY_EVENTS
 from replog.history.findings import FindingKind, HistoryFinding
 from replog.history.parser import History
 from replog.history.records import AppendRecord, FaultRecord, ReadRecord
@@ -24,7 +24,7 @@ def check_liveness(history: History, log: ReferenceLog) -> Iterator[HistoryFindi
     """
     end_times = sorted(
         [
-            *(fault.at for fault in history.faults if fault.what not in REPAIR_FAULTS),
+            *(fault.at for fault in history.faults if fault.what not in RECOVERY_EVENTS),
             *(disk.at for disk in history.disks),
         ]
     )
@@ -67,7 +67,7 @@ def _check_appends(
         waiting: the appends in flight at `healed` or started later, earliest first.
     """
     line_number = history.line_number
-    waiting = [append for append in waiting if not _is_excused(append, history)]
+    waiting = [append for append in waiting if not _is_refusal_allowed(append, history)]
     first_ok_at = min(
         (
             append.returned
@@ -98,7 +98,7 @@ def _check_appends(
         yield HistoryFinding(FindingKind.NOT_LIVE, line_number(append), text)
 
 
-def _is_excused(append: AppendRecord, history: History) -> bool:
+def _is_refusal_allowed(append: AppendRecord, history: History) -> bool:
     """Return whether even a healthy cluster may refuse an append, because of its key or `w`."""
     is_refused_key = append.outcome == "refused" and append.key is not None
     return is_refused_key or append.w > len(history.nodes)

@@ -67,7 +67,7 @@ class Observations:
     def check_reads(self) -> Iterator[HistoryFinding]:
         """Yield a finding for each read that differs from the log or returns an entry too early."""
         for read in self.reads:
-            finding = self._compare(read) or self.check_not_premature(read)
+            finding = self._compare(read) or self.check_no_unsent_entries(read)
             if finding is not None:
                 yield finding
 
@@ -75,7 +75,9 @@ class Observations:
         """Return a finding if a disk's contents differ from the log."""
         return self._compare(disk)
 
-    def check_not_premature(self, observation: DiskRecord | ReadRecord) -> HistoryFinding | None:
+    def check_no_unsent_entries(
+        self, observation: DiskRecord | ReadRecord
+    ) -> HistoryFinding | None:
         """Return a finding if an observation has an entry that no client had sent yet.
 
         The observation must already be known to agree with the log.
@@ -198,7 +200,7 @@ def check_freshness(
     """
     acknowledgements = appends.acknowledgements
     reads_by_return_time = sorted(reads, key=lambda read: read.returned or 0.0)
-    floors = {node: _ReadMinimums() for node in history.nodes}
+    floors = {node: _ReadLowerBounds() for node in history.nodes}
     next_ack = next_read = 0
     for read in sorted(reads, key=lambda read: read.invoked):
         while (
@@ -234,7 +236,7 @@ def check_freshness(
             yield HistoryFinding(FindingKind.STALE, history.line_number(read), text)
 
 
-class _ReadMinimums:
+class _ReadLowerBounds:
     """The lowest last id that a node's next read may return, and the fault that last reset it."""
 
     __slots__ = ("acknowledged_id", "acknowledged_since", "visible_id", "visible_since")
@@ -246,7 +248,7 @@ class _ReadMinimums:
 
 def _record_acknowledgement(
     history: History,
-    floors: dict[str, _ReadMinimums],
+    floors: dict[str, _ReadLowerBounds],
     disk_losses: DataLosses,
     acknowledgement: AppendAcknowledgement,
 ) -> None:
@@ -265,7 +267,7 @@ def _record_acknowledgement(
 
 def _record_read(
     history: History,
-    floors: dict[str, _ReadMinimums],
+    floors: dict[str, _ReadLowerBounds],
     visibility_losses: DataLosses,
     read: ReadRecord,
 ) -> None:

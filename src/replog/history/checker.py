@@ -47,7 +47,7 @@ def check_history(source: Iterable[bytes]) -> CheckResult:
     disk_losses = DataLosses(history.faults, history.nodes)
     log = reconstruct_log(history, disk_losses)
     appends.locate_in_log(log.ids_by_message)
-    visibility_losses = _visibility_losses(history)
+    visibility_losses = _visible_entry_losses(history)
     observations = Observations(
         history, log, appends, master_wiped_at=disk_losses.wiped_at(history.nodes[0])
     )
@@ -69,7 +69,7 @@ def check_history(source: Iterable[bytes]) -> CheckResult:
     return CheckResult(tuple(ordered), _count_records(history, len(log)))
 
 
-def _visibility_losses(history: History) -> DataLosses:
+def _visible_entry_losses(history: History) -> DataLosses:
     """Return the faults after which a node may serve fewer entries than it did before.
 
     A secondary must relearn the commit index after it loses power, or after the master's disk is

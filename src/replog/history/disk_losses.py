@@ -11,7 +11,7 @@ from math import inf
 
 from replog.history.records import AppendRecord, FaultRecord
 
-REPAIR_FAULTS = frozenset({"repaired", "healed"})
+RECOVERY_EVENTS = frozenset({"repaired", "healed"})
 
 
 class DataLosses:
@@ -38,7 +38,7 @@ class DataLosses:
             for node in nodes if fault.node is None else (fault.node,):
                 if fault.what == "rotted":
                     since, is_corrupt[node] = inf, True
-                elif fault.what in REPAIR_FAULTS and is_corrupt[node]:
+                elif fault.what in RECOVERY_EVENTS and is_corrupt[node]:
                     since, is_corrupt[node] = fault.at, False
                 elif fault.what == "wiped":
                     since, is_corrupt[node] = fault.at, False  # a new disk has no corruption

@@ -29,13 +29,13 @@ class FindingKind(StrEnum):
     NOT_LIVE = "not-live"
 
 
-_QUOTED_MAX = 80
+_QUOTED_CHARS_MAX = 80
 
 
 def quote_message(message: str | None) -> str:
     """Quote a message for a finding, shortening it if it is long."""
-    if message is not None and len(message) > _QUOTED_MAX:
-        return f"{message[:_QUOTED_MAX]!r}… ({len(message)} characters)"
+    if message is not None and len(message) > _QUOTED_CHARS_MAX:
+        return f"{message[:_QUOTED_CHARS_MAX]!r}… ({len(message)} characters)"
     return repr(message)
 
 

@@ -37,7 +37,7 @@ from replog.http.routes.append_options import KEY_HEADER
 from replog.node.node import Node
 from replog.node.status import Role
 
-FORWARDING_OPT_IN: Final = Parameter(
+FORWARDING_OPT_IN_HEADER: Final = Parameter(
     "Replog-Pass-On",
     "The value `1` lets this node forward the request to the cluster member that must serve it. "
     "Any other value is ignored.",
@@ -104,7 +104,7 @@ LocalAppend = Callable[[AppendRequest, float | None], Awaitable[CompleteResponse
 def opts_in_to_forwarding(headers: HeaderPairs) -> bool:
     """Return whether the request opts in to forwarding and may be forwarded."""
     fields = dict(headers)
-    return can_forward(fields) and fields.get(FORWARDING_OPT_IN.key) == b"1"
+    return can_forward(fields) and fields.get(FORWARDING_OPT_IN_HEADER.key) == b"1"
 
 
 def can_forward(fields: Mapping[bytes, bytes]) -> bool:
@@ -413,7 +413,7 @@ class Forwarder:
         if url is None:
             return None
         if self._master_check_timer is None:
-            self._check_master()
+            self._time_out_stale_requests()
         timeout = asyncio.timeout_at(None if deadline == inf else deadline)
         self._in_flight[timeout] = url
         try:
@@ -430,7 +430,7 @@ class Forwarder:
         response.headers.append((b"log-master", url.encode()))
         return response
 
-    def _check_master(self) -> None:
+    def _time_out_stale_requests(self) -> None:
         """Time out requests to a former master, and repeat while requests are in flight.
 
         A master that hangs would never report that it has been replaced.
@@ -441,7 +441,9 @@ class Forwarder:
             timeout.reschedule(loop.time())
         is_needed = self._master_check_timer is None or self._in_flight
         self._master_check_timer = (
-            loop.call_later(MASTER_CHECK_INTERVAL_S, self._check_master) if is_needed else None
+            loop.call_later(MASTER_CHECK_INTERVAL_S, self._time_out_stale_requests)
+            if is_needed
+            else None
         )
 
 

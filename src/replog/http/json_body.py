@@ -35,8 +35,8 @@ LONE_SURROGATE_MESSAGE = (
 _WHITESPACE = re.compile(r"[ \t\r\n]*")
 _UNQUOTED_KEY = re.compile(r"[ \t\r\n]*\{[ \t\r\n]*\w")
 
-_FIRST_WINDOW_CHARS = 4096
-_TOKEN_CHARS_MAX = len(r"\ud83d\ude00") + 1
+_INITIAL_SCAN_WINDOW_CHARS = 4096
+_JSON_TOKEN_CHARS_MAX = len(r"\ud83d\ude00") + 1
 
 _JSON_STRING = re.compile(rb'"[^"]*"')
 _BRACKET_TO_DEPTH_CHANGE = bytes.maketrans(
@@ -70,12 +70,12 @@ _KIND_BY_MEDIA_TYPE = {
 }
 
 _ONLY_JSON = frozenset({BodyKind.JSON})
-APPEND_KINDS = frozenset(BodyKind)
+APPEND_FORMATS = frozenset(BodyKind)
 """The body formats that an append accepts."""
 
 _CONTENT_TYPE_ADVICE = {
     _ONLY_JSON: "Send JSON in UTF-8 with the header Content-Type: application/json.",
-    APPEND_KINDS: "Send JSON in UTF-8 with the header Content-Type: application/json, a batch of "
+    APPEND_FORMATS: "Send JSON in UTF-8 with the header Content-Type: application/json, a batch of "
     "lines with application/x-ndjson, or one message of plain text with text/plain.",
 }
 
@@ -266,13 +266,13 @@ def _scan_message(text: str, start: int, bytes_max: int) -> tuple[str, int]:
     The scanner sees a window that doubles until the value fits or is known to be too long. This
     bounds the objects that it builds by the size of a message rather than that of the body.
     """
-    size = _FIRST_WINDOW_CHARS
+    size = _INITIAL_SCAN_WINDOW_CHARS
     while True:
         window = text[start : start + size]
         # An error near the end of the window may only mean that the window cut a token in two.
-        trusted_end = len(window) if start + size >= len(text) else size - _TOKEN_CHARS_MAX
+        trusted_end = len(window) if start + size >= len(text) else size - _JSON_TOKEN_CHARS_MAX
         try:
-            end = _VALIDATOR.raw_decode(window)[1]
+            end = _JSON_SYNTAX_VALIDATOR.raw_decode(window)[1]
         except RecursionError as error:
             raise StrictJsonError(_TOO_DEEP_MESSAGE) from error
         except json.JSONDecodeError as error:
@@ -425,7 +425,7 @@ _DECODER = json.JSONDecoder(
     parse_int=_parse_integer,
 )
 
-_VALIDATOR = json.JSONDecoder(
+_JSON_SYNTAX_VALIDATOR = json.JSONDecoder(
     object_pairs_hook=len, parse_constant=_refuse_constant, parse_int=len, parse_float=len
 )
 """A JSON decoder that only checks syntax. Its hooks use `len` to discard values at C speed."""

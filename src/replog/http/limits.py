@@ -11,16 +11,16 @@ from replog.core.errors import ConfigurationError
 from replog.http.problems import http_error
 from replog.storage.format import BATCH_BYTES_MAX
 
-ESCAPED_BYTES_MAX = 6
+JSON_ESCAPE_FACTOR_MAX = 6
 r"""The most bytes that one byte of a message can need when JSON-escaped, as in `\u0000`."""
 
 BODY_SLACK_BYTES = 64 * 1024
 """The bytes that a request body may use for white space and for fields other than the message."""
 
-MESSAGE_BYTES_MAX = (BATCH_BYTES_MAX - BODY_SLACK_BYTES) // ESCAPED_BYTES_MAX
+MESSAGE_BYTES_MAX = (BATCH_BYTES_MAX - BODY_SLACK_BYTES) // JSON_ESCAPE_FACTOR_MAX
 """The highest message limit that can be set: such a message always fits into a batch."""
 
-ENTRY_GROWTH_BYTES = 64
+ENTRY_LOG_OVERHEAD_BYTES = 64
 """How many more bytes an entry can need in the log than in the body of a batch.
 
 The canonical form of a string is never longer than another form, so only the framing grows: by 22
@@ -52,7 +52,7 @@ class Limits:
     @property
     def body_bytes_max(self) -> int:
         """The largest body that can hold a message of `message_bytes_max` bytes."""
-        return self.message_bytes_max * ESCAPED_BYTES_MAX + BODY_SLACK_BYTES
+        return self.message_bytes_max * JSON_ESCAPE_FACTOR_MAX + BODY_SLACK_BYTES
 
     @property
     def batch_body_bytes_max(self) -> int:
@@ -93,7 +93,7 @@ class Limits:
                 f"The limits of a batch are {self.batch_entries_max} entries and "
                 f"{self.batch_bytes_max} bytes, and must be at least 1 each."
             )
-        stored_bytes = self.batch_bytes_max + self.batch_entries_max * ENTRY_GROWTH_BYTES
+        stored_bytes = self.batch_bytes_max + self.batch_entries_max * ENTRY_LOG_OVERHEAD_BYTES
         if stored_bytes + BODY_SLACK_BYTES > BATCH_BYTES_MAX:
             raise ConfigurationError(
                 f"The limits of a batch are {self.batch_entries_max} entries and "
@@ -111,17 +111,17 @@ class ClientTimeouts:
     Attributes:
         headers_s: Time from the first byte of a request to the end of its headers, and from opening
             a connection to its first request.
-        body_s: Time to send each `progress_bytes` of a body, or the rest of it.
+        body_s: Time to send each `body_progress_bytes_min` of a body, or the rest of it.
         idle_s: Time between requests. It exceeds the 60 s for which proxies keep idle connections.
-        unread_s: The client must read part of a pending response in each such interval. Streams and
-            large reads have additional rules.
+        unread_response_s: The client must read part of a pending response in each such interval.
+            Streams and large reads have additional rules.
     """
 
     headers_s: float = 10.0
     body_s: float = 10.0
-    progress_bytes: int = 1024
+    body_progress_bytes_min: int = 1024
     idle_s: float = 75.0
-    unread_s: float = 10.0
+    unread_response_s: float = 10.0
 
 
 class WaitingAppends:

@@ -18,7 +18,7 @@ from replog.node.status import field_doc
 log = logging.getLogger("replog.http")
 
 JSON_HEADER = (b"content-type", b"application/json")
-NO_STORE = (b"cache-control", b"no-store")
+NO_STORE_HEADER = (b"cache-control", b"no-store")
 
 LOGS_PATH = "/logs"
 LOGS_PATH_PREFIX = "/logs/"
@@ -79,7 +79,9 @@ def json_response(value: object, *, status: int = 200) -> Response:
     """Return `value` as a JSON response that must not be cached."""
     body = msgspec.json.encode(value)
     length = (b"content-length", b"%d" % len(body))
-    return to_fastapi_response(CompleteResponse(status, [JSON_HEADER, length, NO_STORE], body))
+    return to_fastapi_response(
+        CompleteResponse(status, [JSON_HEADER, length, NO_STORE_HEADER], body)
+    )
 
 
 def problem_response(problem: ProblemDetails) -> CompleteResponse:
@@ -87,7 +89,7 @@ def problem_response(problem: ProblemDetails) -> CompleteResponse:
     return CompleteResponse(problem.status, problem.all_headers(body), body)
 
 
-SHARED_BODY_KEY = "replog.is_shared"
+SHARED_BODY_ASGI_KEY = "replog.is_shared"
 """A key in the ASGI message `http.response.start` that marks the body as shared between clients.
 
 The buffer budget then counts each part of the body once, instead of once per slow client.

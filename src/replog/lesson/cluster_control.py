@@ -17,9 +17,9 @@ import msgspec
 from replog.http.local_client import HOST, encode_request, request
 from replog.http.peer_client import NoResponseError, PeerClient
 from replog.lesson.recording import (
-    BURST_GAP_MS,
     DISPLAYED_ENTRIES_MAX,
-    ClusterPicture,
+    EVENT_BURST_GAP_MS,
+    DisplayedCluster,
     Frame,
     Observation,
     Recording,
@@ -144,7 +144,7 @@ class ClusterControl:
 
     # --- fault injection --------------------------------------------------------------------------
 
-    def start_scene(self) -> ClusterPicture:
+    def start_scene(self) -> DisplayedCluster:
         """Start recording a scene, and return its first picture."""
         return self.recording.start_scene(_now_ms())
 
@@ -208,7 +208,7 @@ class ClusterControl:
             self._record("rejected", url, id=request_id, text="rejected", other="no")
         else:  # the entry may still be committed
             self._record("rejected", url, id=request_id, text="outcome unknown", other="?")
-        await asyncio.sleep(2 * BURST_GAP_MS / 1000)  # so the next action gets its own frames
+        await asyncio.sleep(2 * EVENT_BURST_GAP_MS / 1000)  # so the next action gets its own frames
         return entry_id
 
     async def append_and_drop_response(
@@ -272,7 +272,7 @@ class ClusterControl:
                 rows.append(row)
         return rows
 
-    async def is_reset(self) -> bool:
+    async def is_in_initial_state(self) -> bool:
         """Return whether there is one master, no injected fault, and the same log on all nodes."""
         rows = await self._refresh()
         masters = [row for row in rows if row.role == "master"]
@@ -317,7 +317,7 @@ class ClusterControl:
 
     async def _wait_until_reset(self) -> None:
         while True:
-            if await self.is_reset():
+            if await self.is_in_initial_state():
                 return
             await asyncio.sleep(RESET_POLL_INTERVAL_S)
 

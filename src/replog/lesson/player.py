@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from replog.lesson.cluster_control import POLL_INTERVAL_S, ClusterControl, start_task
-from replog.lesson.recording import ClusterPicture, Frame, parse_log_line
+from replog.lesson.recording import DisplayedCluster, Frame, parse_log_line
 from replog.lesson.scenes import SCENES, Scene, UnexpectedOutcomeError
 
 KEEPALIVE_INTERVAL_S: Final = 15.0
@@ -63,7 +63,7 @@ class PageUpdate(msgspec.Struct, frozen=True, omit_defaults=True):
     """
 
     state: PlayerState
-    initial_picture: ClusterPicture | None = None
+    initial_picture: DisplayedCluster | None = None
     frames: Sequence[Frame] = ()
 
 
@@ -139,7 +139,7 @@ class Lesson:
 
     async def _play_scene(self, scene: int) -> None:
         self._scene_index, self._is_scene_over, self._next_pressed = scene, False, None
-        if not await self._cluster.is_reset():  # otherwise the scene starts immediately
+        if not await self._cluster.is_in_initial_state():  # otherwise the scene starts immediately
             self._steps = [Step(RESETTING_CAPTION)]
             self._show_step(0)
         try:
@@ -236,7 +236,7 @@ class Lesson:
             self._is_slow,
         )
 
-    def _initial_picture(self) -> ClusterPicture:
+    def _initial_picture(self) -> DisplayedCluster:
         """Return the picture from which the current step starts."""
         previous = (
             step.frames[-1] for step in reversed(self._steps[: self._step_index]) if step.frames

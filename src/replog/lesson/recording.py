@@ -43,7 +43,7 @@ CAUSAL_ORDER: Final = (
 )
 """The kinds of observations, with each cause before its effects."""
 
-BURST_GAP_MS: Final = 120
+EVENT_BURST_GAP_MS: Final = 120
 """Events closer together than this form a burst, which is ordered by causality instead of time."""
 
 DISPLAYED_ENTRIES_MAX: Final = 8
@@ -51,7 +51,7 @@ DISPLAYED_REQUESTS_MAX: Final = 3
 CLIENT: Final = "client"
 NODE_NAMES: Final = "ABCDEFG"
 
-_KIND_BY_EVENT: Final[Mapping[str, str]] = {
+_KIND_BY_LOG_EVENT: Final[Mapping[str, str]] = {
     LogEvent.NODE_OPENED: "started",
     LogEvent.ELECTION_STARTED: "election-started",
     LogEvent.VOTE_GRANTED: "vote",
@@ -61,7 +61,7 @@ _KIND_BY_EVENT: Final[Mapping[str, str]] = {
     LogEvent.STEPPED_DOWN: "stepped-down",
     LogEvent.LOG_TRUNCATED: "truncated",
 }
-_KIND_BY_STEP: Final = {
+_KIND_BY_REPLICATION_STEP: Final = {
     "appended": "appended",
     "received": "received",
     "stored": "stored",
@@ -113,14 +113,14 @@ def parse_log_line(line: str) -> Observation | None:
     except msgspec.DecodeError:
         return None
     at_ms = record.time.timestamp() * 1000
-    if record.step in _KIND_BY_STEP:
-        kind = _KIND_BY_STEP[record.step]
+    if record.step in _KIND_BY_REPLICATION_STEP:
+        kind = _KIND_BY_REPLICATION_STEP[record.step]
         return Observation(at_ms, kind, record.url, record.sender, record.entry_id)
     if record.step == "acknowledged" and record.sender:  # logged by the master on receipt
         return Observation(at_ms, "acked", record.url, record.sender, record.entry_id)
-    if record.event not in _KIND_BY_EVENT:
+    if record.event not in _KIND_BY_LOG_EVENT:
         return None
-    kind = _KIND_BY_EVENT[record.event]
+    kind = _KIND_BY_LOG_EVENT[record.event]
     other = record.candidate or record.node_id
     return Observation(at_ms, kind, record.url, other, record.last_id, epoch=record.epoch)
 
@@ -137,7 +137,7 @@ class AnimatedMessage(msgspec.Struct, frozen=True):
     text: str
 
 
-class EntryPicture(msgspec.Struct, frozen=True, array_like=True):
+class DisplayedEntry(msgspec.Struct, frozen=True, array_like=True):
     """An entry on one node. `state` is 0 if received, 1 if on disk and 2 if committed."""
 
     id: int
@@ -146,7 +146,7 @@ class EntryPicture(msgspec.Struct, frozen=True, array_like=True):
     epoch: int
 
 
-class NodePicture(msgspec.Struct, frozen=True):
+class DisplayedNode(msgspec.Struct, frozen=True):
     """The state of a node in one frame."""
 
     name: str
@@ -154,7 +154,7 @@ class NodePicture(msgspec.Struct, frozen=True):
     is_up: bool
     role: str
     epoch: int
-    log: tuple[EntryPicture, ...]
+    log: tuple[DisplayedEntry, ...]
     delay_s: int
 
 
@@ -169,10 +169,10 @@ class ClientRequest(msgspec.Struct):
     state: str = "waiting"
 
 
-class ClusterPicture(msgspec.Struct, frozen=True):
+class DisplayedCluster(msgspec.Struct, frozen=True):
     """The state of the cluster and the client, and the messages that lead to that state."""
 
-    nodes: tuple[NodePicture, ...]
+    nodes: tuple[DisplayedNode, ...]
     isolated: tuple[str, ...]
     client: tuple[ClientRequest, ...]
     messages: tuple[AnimatedMessage, ...] = ()
@@ -188,7 +188,7 @@ class Frame(msgspec.Struct, frozen=True):
     kind: str
     at_ms: float
     elapsed_ms: float
-    picture: ClusterPicture
+    picture: DisplayedCluster
 
 
 # --- recording ------------------------------------------------------------------------------------
@@ -213,10 +213,12 @@ class RecordedNode:
     """The highest id that the node has acknowledged."""
     delay_s: int = 0
 
-    def picture(self, messages_by_id: Mapping[int, str], epochs: Mapping[int, int]) -> NodePicture:
+    def picture(
+        self, messages_by_id: Mapping[int, str], epochs: Mapping[int, int]
+    ) -> DisplayedNode:
         rows = sorted({**self.received, **self.log}.items())[-DISPLAYED_ENTRIES_MAX:]
         log = (
-            EntryPicture(
+            DisplayedEntry(
                 item,
                 text or messages_by_id.get(item, ""),
                 (item in self.log) + (item <= self.committed),
@@ -224,7 +226,7 @@ class RecordedNode:
             )
             for item, text in rows
         )
-        return NodePicture(
+        return DisplayedNode(
             self.name, self.port, self.is_up, self.role, self.epoch, tuple(log), self.delay_s
         )
 
@@ -269,10 +271,10 @@ class Recording:
         self._pending.append(observation)
 
     def take_frames(self, now_ms: float) -> Iterator[Frame]:
-        """Yield the frames of all pending observations, once the newest is `BURST_GAP_MS` old."""
+        """Yield the pending observations as frames once the newest is `EVENT_BURST_GAP_MS` old."""
         if (
             not self._pending
-            or now_ms - max(observation.at_ms for observation in self._pending) < BURST_GAP_MS
+            or now_ms - max(observation.at_ms for observation in self._pending) < EVENT_BURST_GAP_MS
         ):
             return
         observations, self._pending = (
@@ -281,13 +283,13 @@ class Recording:
         )
         burst: list[Observation] = []
         for observation in observations:
-            if burst and observation.at_ms - burst[-1].at_ms > BURST_GAP_MS:
-                yield from self._burst_frames(burst)
+            if burst and observation.at_ms - burst[-1].at_ms > EVENT_BURST_GAP_MS:
+                yield from self._frames_for_burst(burst)
                 burst = []
             burst.append(observation)
-        yield from self._burst_frames(burst)
+        yield from self._frames_for_burst(burst)
 
-    def _burst_frames(self, burst: Sequence[Observation]) -> Iterator[Frame]:
+    def _frames_for_burst(self, burst: Sequence[Observation]) -> Iterator[Frame]:
         # A pre-candidate logs nothing, so its request is inferred from the rejection.
         candidates = {
             observation.node for observation in burst if observation.kind == "election-started"
@@ -311,8 +313,8 @@ class Recording:
                     and self.urls_by_id[observation.other] in rejected
                 )
             ]
-            yield from self._burst_frames(earlier)
-            yield from self._burst_frames(
+            yield from self._frames_for_burst(earlier)
+            yield from self._frames_for_burst(
                 [observation for observation in burst if observation not in earlier]
             )
             return
@@ -337,7 +339,7 @@ class Recording:
                 yield Frame(CAUSAL_ORDER[rank], at_ms, at_ms - action_ms, frame_picture)
             self._last_picture = picture
 
-    def start_scene(self, now_ms: float) -> ClusterPicture:
+    def start_scene(self, now_ms: float) -> DisplayedCluster:
         """Discard pending observations, and return the first picture of a new scene."""
         self._scene_start_ms = now_ms
         self._pending, self.votes, self.rejected_votes, self.requests, self.frame_times_ms = (
@@ -350,8 +352,8 @@ class Recording:
         self._last_picture = self.picture()
         return self._last_picture
 
-    def picture(self) -> ClusterPicture:
-        return ClusterPicture(
+    def picture(self) -> DisplayedCluster:
+        return DisplayedCluster(
             tuple(node.picture(self.messages_by_id, self.epochs) for node in self.nodes.values()),
             tuple(sorted(self.nodes[url].name for url in self.isolated)),
             tuple(

@@ -18,7 +18,7 @@ from replog.notary.errors import DamagedTileError
 
 TILE_WIDTH: Final = 256
 HASH_BYTES: Final = 32
-LEVELS: Final = 8
+TILE_LEVELS: Final = 8
 CACHED_TILES_MAX: Final = 64
 
 ReadFile = Callable[[str], bytes | None]
@@ -35,7 +35,7 @@ def node_hash(left: bytes, right: bytes) -> bytes:
 
 EMPTY_ROOT: Final = sha256().digest()
 
-GAP_LEAF: Final = leaf_hash(b"")
+PLACEHOLDER_LEAF: Final = leaf_hash(b"")
 """The placeholder leaf hash for an entry that was trimmed before the notary read it."""
 
 
@@ -106,9 +106,9 @@ class Tree:
         self.size = size
         self._read = read
         self._full_tile = lru_cache(CACHED_TILES_MAX)(self._read_full_tile)
-        self.edge: list[list[bytes]] = [[] for _ in range(LEVELS)]
+        self.edge: list[list[bytes]] = [[] for _ in range(TILE_LEVELS)]
         paths = []
-        for level in range(LEVELS):
+        for level in range(TILE_LEVELS):
             index = _right_edge_index(size, level)
             if width := _tile_width(size, level, index):
                 self.edge[level] = read_unverified_tile(read, size, level, index)
@@ -193,7 +193,7 @@ class TreeBuilder:
 
     def __init__(self, tree: Tree | None = None) -> None:
         self.size = tree.size if tree else 0
-        self._edge = [[*tree.edge[level]] if tree else [] for level in range(LEVELS)]
+        self._edge = [[*tree.edge[level]] if tree else [] for level in range(TILE_LEVELS)]
         self.full_tiles: dict[str, bytes] = {}
 
     @property

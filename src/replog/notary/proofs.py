@@ -31,11 +31,11 @@ from replog.notary.directory import (
     archive_path,
 )
 from replog.notary.errors import NotaryFileError, NotSignedError, TamperingError
-from replog.notary.merkle import GAP_LEAF, ReadFile, Tree, leaf_hash
+from replog.notary.merkle import PLACEHOLDER_LEAF, ReadFile, Tree, leaf_hash
 
 TIMEOUT_S: Final = 30.0
 
-SEARCHED_HOURS_MAX: Final = 48
+ARCHIVE_SEARCH_HOURS_MAX: Final = 48
 """How many hourly checkpoints are tried when searching the archive for a cosigned one.
 
 The limit applies if the archive cannot be listed, or if its file names do not show cosigning.
@@ -117,9 +117,9 @@ class Prover:
         Raise TamperingError if a different entry was signed with this id.
         """
         signed = self.tree.leaf(id - 1)
-        if signed not in {GAP_LEAF, leaf_hash(leaf)}:
+        if signed not in {PLACEHOLDER_LEAF, leaf_hash(leaf)}:
             raise TamperingError(f"entry {id} is not the one that {self.newest.origin} signed")
-        return signed != GAP_LEAF
+        return signed != PLACEHOLDER_LEAF
 
     def prove(self, id: int, leaf: bytes) -> str:
         """Prove an entry with the earliest cosigned checkpoint, or else with the earliest one.
@@ -189,11 +189,13 @@ class Prover:
                 return id if checkpoint is None else checkpoint.size
 
             del paths[: bisect_left(paths, id, key=size_of)]
-            yield from paths[:SEARCHED_HOURS_MAX]
-            yield from (path for path in paths[SEARCHED_HOURS_MAX:] if COSIGNED_SUFFIX in path)
+            yield from paths[:ARCHIVE_SEARCH_HOURS_MAX]
+            yield from (
+                path for path in paths[ARCHIVE_SEARCH_HOURS_MAX:] if COSIGNED_SUFFIX in path
+            )
         else:  # a static web server: guess the names from the entry's time
             stored_at = datetime.fromisoformat(json.loads(leaf)["time"]).replace(minute=0, second=0)
-            for hour in (stored_at + timedelta(hours=n) for n in range(SEARCHED_HOURS_MAX)):
+            for hour in (stored_at + timedelta(hours=n) for n in range(ARCHIVE_SEARCH_HOURS_MAX)):
                 if hour <= datetime.now(UTC):
                     yield from (archive_path(hour), archive_path(hour) + COSIGNED_SUFFIX)
         yield NEWEST_COSIGNED_FILE

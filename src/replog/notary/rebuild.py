@@ -20,7 +20,7 @@ from replog.notary.errors import (
     TransientNotaryError,
 )
 from replog.notary.merkle import (
-    GAP_LEAF,
+    PLACEHOLDER_LEAF,
     TILE_WIDTH,
     ReadFile,
     Tree,
@@ -53,9 +53,9 @@ def gaps_in_tiles(read: ReadFile, size: int) -> Gaps:
     """Return the id ranges of placeholder leaves in the tiles, to replace a lost `gaps` file."""
     gaps: Gaps = []
     for index, leaves in enumerate(_stored_leaves(read, size, size)):
-        if leaves and GAP_LEAF in leaves:
+        if leaves and PLACEHOLDER_LEAF in leaves:
             for entry_id, leaf in enumerate(leaves, index * TILE_WIDTH + 1):
-                if leaf == GAP_LEAF:
+                if leaf == PLACEHOLDER_LEAF:
                     first = gaps.pop()[0] if gaps and gaps[-1][1] == entry_id - 1 else entry_id
                     gaps.append((first, entry_id))
     return gaps
@@ -84,7 +84,7 @@ async def rebuild_tiles(
             # back. Try each boundary as the end of such a gap.
             tree = Tree(staging.read, signed.size, root)
             for count in (segment.first - 1 for segment in listing.segments):
-                if _hash_after_gap(tree, count, 0, tree.size) == signed.root:
+                if _hash_with_leading_gap(tree, count, 0, tree.size) == signed.root:
                     root = await _build_staged_tiles(
                         directory, signed, [(1, count)], reader, listing
                     )
@@ -125,7 +125,7 @@ async def _build_staged_tiles(
             for entry_id in range(
                 max(first, previous_size + 1), min(last, previous_size + len(leaves)) + 1
             ):
-                leaves[entry_id - previous_size - 1] = GAP_LEAF
+                leaves[entry_id - previous_size - 1] = PLACEHOLDER_LEAF
         builder.extend(leaves)
         if len(builder.full_tiles) >= BUFFERED_TILES_MAX:
             staging.write_full_tiles(builder)
@@ -133,7 +133,7 @@ async def _build_staged_tiles(
     first_id = listing.segments[0].first
     trimmed = min(first_id - 1, signed.size)
     for leaves in _stored_leaves(directory.read, signed.size, trimmed):
-        add(leaves or [GAP_LEAF] * min(TILE_WIDTH, trimmed - builder.size))
+        add(leaves or [PLACEHOLDER_LEAF] * min(TILE_WIDTH, trimmed - builder.size))
     reader.rewind(listing, first_id)
     while builder.size < signed.size:
         payload, batches = await reader.read_batches()
@@ -154,20 +154,20 @@ async def _build_staged_tiles(
     return builder.root
 
 
-def _hash_after_gap(tree: Tree, gap: int, start: int, stop: int) -> bytes:
-    """Return what `tree.hash(start, stop)` would be if the first `gap` leaves were `GAP_LEAF`."""
+def _hash_with_leading_gap(tree: Tree, gap: int, start: int, stop: int) -> bytes:
+    """Return what `tree.hash(start, stop)` would be if the first `gap` leaves were placeholders."""
     if start >= gap:
         return tree.hash(start, stop)
     if stop <= gap:
         return _gap_hash(stop - start)
     middle = split_point(start, stop)
-    left = _hash_after_gap(tree, gap, start, middle)
-    return node_hash(left, _hash_after_gap(tree, gap, middle, stop))
+    left = _hash_with_leading_gap(tree, gap, start, middle)
+    return node_hash(left, _hash_with_leading_gap(tree, gap, middle, stop))
 
 
 @cache
 def _gap_hash(count: int) -> bytes:
     if count == 1:
-        return GAP_LEAF
+        return PLACEHOLDER_LEAF
     left = split_point(0, count)
     return node_hash(_gap_hash(left), _gap_hash(count - left))

@@ -29,7 +29,7 @@ from replog.notary.directory import (
 )
 from replog.notary.errors import NotaryFileError
 
-_TILE: Final = re.compile(r"tile/[0-7]/(?:x[0-9]{3}/){0,6}[0-9]{3}(?:\.p/[0-9]{1,3})?")
+_TILE_PATH_PATTERN: Final = re.compile(r"tile/[0-7]/(?:x[0-9]{3}/){0,6}[0-9]{3}(?:\.p/[0-9]{1,3})?")
 _TEXT_FILES: Final = frozenset(
     {CHECKPOINT_FILE, VERIFIER_KEY_FILE, NEWEST_COSIGNED_FILE, ARCHIVE_INDEX}
 )
@@ -70,7 +70,9 @@ class _NotaryApp:
         if name == "livez":
             return HTTPStatus.OK, b"alive\n"
         is_public = (
-            name in _TEXT_FILES or ARCHIVED_PATH_PATTERN.fullmatch(name) or _TILE.fullmatch(name)
+            name in _TEXT_FILES
+            or ARCHIVED_PATH_PATTERN.fullmatch(name)
+            or _TILE_PATH_PATTERN.fullmatch(name)
         )
         try:
             data = self._directory.read(name) if is_public else None

@@ -10,7 +10,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from replog.notary.checkpoints import Checkpoint, Signature, base64_line
-from replog.notary.verify import KEY
+from replog.notary.verify import KEY_REGEX
 
 _PLAIN_SIGNATURE_TYPE: Final = b"\x01"
 """The type byte of a signature over only the checkpoint's text."""
@@ -37,7 +37,7 @@ class Verifier:
     @classmethod
     def parse(cls, key: str) -> Self:
         """Parse a verifier key. Raise ValueError if it is malformed or its checksum is wrong."""
-        if match := KEY.search(key):
+        if match := KEY_REGEX.search(key):
             verifier = cls(match[1], a2b_base64(match[3])[1:])
             if bytes.fromhex(match[2]) in {verifier.plain_id, verifier.timestamped_id}:
                 return verifier

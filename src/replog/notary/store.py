@@ -130,7 +130,7 @@ class CheckpointStore:
             checkpoint = previous.with_signatures(checkpoint.signatures)
         self.directory.write(CHECKPOINT_FILE, checkpoint.note.encode())
         self.newest = checkpoint
-        self._archive_once(archive_path(datetime.fromtimestamp(now, UTC)), checkpoint)
+        self._archive_if_absent(archive_path(datetime.fromtimestamp(now, UTC)), checkpoint)
 
     def add_cosignatures(self, checkpoint: Checkpoint, signatures: Sequence[Signature]) -> None:
         """Store a witness's signatures on `checkpoint`, which need not be the newest any more."""
@@ -139,7 +139,7 @@ class CheckpointStore:
             checkpoint = self.newest = self.newest.with_signatures(signatures)
             self.directory.write(CHECKPOINT_FILE, checkpoint.note.encode())
         cosigned = checkpoint.with_signatures(signatures)
-        self._archive_once(hour + COSIGNED_SUFFIX, cosigned)
+        self._archive_if_absent(hour + COSIGNED_SUFFIX, cosigned)
         for name in (hour, hour + COSIGNED_SUFFIX):
             stored = self._read_verified(name)
             if stored is not None and stored.text == cosigned.text:
@@ -153,6 +153,6 @@ class CheckpointStore:
         if stored is None or stored.size <= cosigned.size:
             self.directory.write(NEWEST_COSIGNED_FILE, cosigned.note.encode())
 
-    def _archive_once(self, name: str, checkpoint: Checkpoint) -> None:
+    def _archive_if_absent(self, name: str, checkpoint: Checkpoint) -> None:
         if self.directory.read(name) is None:
             self.directory.write(name, checkpoint.note.encode())

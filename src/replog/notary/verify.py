@@ -17,17 +17,17 @@ from hashlib import sha256, sha512
 from time import gmtime, strftime
 
 BYTES_MAX = 48 << 20  # the size limit of a proof or a line; the largest possible entry fits
-KEY = re.compile(r"([^\s+]+)\+([0-9a-f]{8})\+([A-Za-z0-9+/]{44})\s*$")
+KEY_REGEX = re.compile(r"([^\s+]+)\+([0-9a-f]{8})\+([A-Za-z0-9+/]{44})\s*$")
 NUMBER, HASH, NAME = "0|[1-9][0-9]{0,18}", "[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=", r"[^\0-\40\s+]+"
 NOTE = rf"({NAME}\n(?:{NUMBER})\n{HASH}\n)\n((?:\u2014 {NAME} [A-Za-z0-9+/]{{7,}}=?=?\n)+)"
 PROOF = rf"c2sp\.org/tlog-proof@v1\nextra ([!-~]+)\nindex ({NUMBER})\n((?:{HASH}\n)*)\n{NOTE}"
-HIDDEN = re.compile(rb'\{"hidden": ?([1-9][0-9]{0,18}), ?"hash": ?"([0-9a-f]{64})"\}')
+OMITTED_LINE = re.compile(rb'\{"hidden": ?([1-9][0-9]{0,18}), ?"hash": ?"([0-9a-f]{64})"\}')
 CSV_HEADER = "\ufeffid,time,by,topic,message,fingerprint\r\n".encode()
 # Matches a separator before text that a spreadsheet could run as a formula. csv_row prepends a \n.
 FORMULA = re.compile(r'[;\t-\r\x1c-\x1e\x85\u2028\u2029](?=[\0 "]*[=+@-]|(?<=^\n)[\t\r])')
 FORMULA_V1 = re.compile(r"^\n(?=[=+@\t\r-])")  # exports without csv-version.txt escaped only this
 P, ORDER = 2**255 - 19, 2**252 + 27742317777372353535851937790883648493  # Ed25519 (RFC 8032)
-D = -121665 * pow(121666, -1, P) % P
+CURVE_D = -121665 * pow(121666, -1, P) % P
 
 
 class MismatchError(Exception):
@@ -35,7 +35,7 @@ class MismatchError(Exception):
 
 
 def point_add(a: tuple[int, int], b: tuple[int, int]) -> tuple[int, int]:
-    (x1, y1), (x2, y2), d = a, b, D * a[0] * a[1] * b[0] * b[1]
+    (x1, y1), (x2, y2), d = a, b, CURVE_D * a[0] * a[1] * b[0] * b[1]
     return (x1 * y2 + x2 * y1) * pow(1 + d, -1, P) % P, (y1 * y2 + x1 * x2) * pow(1 - d, -1, P) % P
 
 
@@ -47,7 +47,7 @@ def point_multiply(number: int, a: tuple[int, int]) -> tuple[int, int]:
 def is_signed(message: bytes, signature: bytes, key: bytes) -> bool:
     """Verify an Ed25519 signature (R, s): R must equal s * B - h * A, where A is the key."""
     is_odd, y = divmod(int.from_bytes(key, "little"), 2**255)
-    square = (y * y - 1) * pow(D * y * y + 1, -1, P) % P
+    square = (y * y - 1) * pow(CURVE_D * y * y + 1, -1, P) % P
     x = pow(square, (P + 3) // 8, P)
     x = x if x * x % P == square else x * pow(2, (P - 1) // 4, P) % P
     r, s = signature[:32], int.from_bytes(signature[32:], "little")
@@ -62,7 +62,7 @@ def is_signed(message: bytes, signature: bytes, key: bytes) -> bool:
 
 def signing_time(text: str, signatures: str, key: str, path: str) -> int | None:
     """Check every signature by `key` (c2sp.org/signed-note); return the time that it signed."""
-    match = KEY.search(key)
+    match = KEY_REGEX.search(key)
     name, key_id, public = (match[1], match[2], b64decode(match[3])[1:]) if match else ("", "", b"")
     plain, timed = (sha256(f"{name}\n{kind}".encode() + public).digest()[:4] for kind in "\1\4")
     if key_id not in (plain.hex(), timed.hex()):
@@ -80,7 +80,7 @@ def signing_time(text: str, signatures: str, key: str, path: str) -> int | None:
     return seconds
 
 
-def require_unconverted(data: bytes, path: str) -> None:
+def require_original_encoding(data: bytes, path: str) -> None:
     if b"\r" in data or data.startswith((b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")):
         raise ValueError(f"{path}: its line endings or encoding were changed; use the original")
 
@@ -91,7 +91,7 @@ def check_proof(path: str, key: str, *witnesses: str) -> tuple[str, int, list[by
         data = file.read(BYTES_MAX)
     if b"c2sp" not in data[:64].replace(b"\0", b""):  # UTF-16 adds zero bytes
         raise ValueError(f"{path}: not a proof; to check an export, name its unpacked directory")
-    require_unconverted(data, path)
+    require_original_encoding(data, path)
     match = re.fullmatch(PROOF, data.decode(errors="replace"))
     if not match or len(match[1]) % 4 or b64encode(b64decode(match[1] + "==")) != match[1].encode():
         raise ValueError(f"{path}: not a complete proof in the format c2sp.org/tlog-proof@v1")
@@ -116,10 +116,10 @@ def check_proof(path: str, key: str, *witnesses: str) -> tuple[str, int, list[by
     return entry.decode(), int(match[2]), lefts[::-1], int(size), signed_at
 
 
-def extend(lefts: list[bytes], before: int, new: bytes) -> list[bytes]:
+def add_subtree(lefts: list[bytes], before: int, new: bytes) -> list[bytes]:
     """Add the subtree hash `new`, which has index `before` on its level, merging sibling pairs."""
     if before % 2:
-        return extend(lefts[:-1], before // 2, sha256(b"\1" + lefts[-1] + new).digest())
+        return add_subtree(lefts[:-1], before // 2, sha256(b"\1" + lefts[-1] + new).digest())
     return [*lefts, new]
 
 
@@ -146,15 +146,15 @@ def check_export(path: str, key: str, *witnesses: str) -> str:
     """Verify an export: its lines must extend the Merkle path of the first entry to the last."""
     first, start, lefts, *_ = check_proof(f"{path}/first.tlog-proof", key, *witnesses)
     last, end, expected, size, signed_at = check_proof(f"{path}/last.tlog-proof", key, *witnesses)
-    expected = extend(expected, end, sha256(b"\0" + last.encode()).digest())
+    expected = add_subtree(expected, end, sha256(b"\0" + last.encode()).digest())
     formula = FORMULA if os.path.exists(f"{path}/csv-version.txt") else FORMULA_V1
     with open(f"{path}/entries.jsonl", "rb") as lines, open(f"{path}/entries.csv", "rb") as table:
         position, hashed, row, found = start, 0, CSV_HEADER, table.read(len(CSV_HEADER))
         for number, line in enumerate(iter(lambda: lines.readline(BYTES_MAX), b""), 1):
-            require_unconverted(line, lines.name)
+            require_original_encoding(line, lines.name)
             where, leaf = f"{lines.name}, line {number}", line.rstrip(b"\n")
             count, digest = 1, sha256(b"\0" + leaf).digest()
-            if hidden := HIDDEN.fullmatch(leaf):  # one hash for 1, 2, 4 ... entries not shown
+            if hidden := OMITTED_LINE.fullmatch(leaf):  # one hash for 1, 2, 4 ... entries not shown
                 count, digest = int(hidden[1]), bytes.fromhex(hidden[2].decode())
                 hashed += count
             elif not leaf.endswith(b"}") or leaf.decode(errors="ignore").encode() != leaf:
@@ -168,7 +168,7 @@ def check_export(path: str, key: str, *witnesses: str) -> str:
                 raise MismatchError(
                     f"{where}: invalid number of omitted entries for this position: {count}"
                 )
-            lefts, position = extend(lefts, position // count, digest), position + count
+            lefts, position = add_subtree(lefts, position // count, digest), position + count
         rest = table.read(len(row) + 1024)
     if position != end + 1 or lefts != expected:
         hint = f"; see entry {row.split(b',')[0].decode()}" if found != row != CSV_HEADER else ""

@@ -268,7 +268,7 @@ def test_read_response_is_the_same_on_the_fast_and_asgi_paths(master, monkeypatc
         connection.send(request_bytes("GET", target))
         response = _response_without_date(connection)
         with monkeypatch.context() as patch:
-            patch.setattr(master.app.log_routes.reads, "read_without_task", lambda _: None)
+            patch.setattr(master.app.log_routes.reads, "read_fast_path", lambda _: None)
             connection.send(request_bytes("GET", target))
             assert _response_without_date(connection) == response
 

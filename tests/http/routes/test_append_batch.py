@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from replog.core.types import GENESIS, EntryId, Epoch, Head
 from replog.http.json_body import BodyKind
-from replog.http.limits import BODY_SLACK_BYTES, ENTRY_GROWTH_BYTES, Limits
+from replog.http.limits import BODY_SLACK_BYTES, ENTRY_LOG_OVERHEAD_BYTES, Limits
 from replog.http.problems import HttpError
 from replog.http.routes import append_readers
 from replog.http.routes.append_body import AppendRequest, parse_append
@@ -20,13 +20,15 @@ from tests.http.each import each
 LIMITS = Limits(message_bytes_max=60, batch_entries_max=5)
 
 
-def parse(body, *, is_lines=False, query=b"", headers=()):
-    return parse_append(body, BodyKind.LINES if is_lines else BodyKind.JSON, query, headers, LIMITS)
+def parse(body, *, is_ndjson=False, query=b"", headers=()):
+    return parse_append(
+        body, BodyKind.LINES if is_ndjson else BodyKind.JSON, query, headers, LIMITS
+    )
 
 
-def refused(body, *, is_lines=False, query=b""):
+def refused(body, *, is_ndjson=False, query=b""):
     with pytest.raises(HttpError) as caught:
-        parse(body, is_lines=is_lines, query=query)
+        parse(body, is_ndjson=is_ndjson, query=query)
     return caught.value
 
 
@@ -34,13 +36,13 @@ def refused(body, *, is_lines=False, query=b""):
 
 
 @each("message", [b'"x"', b"[1]"])
-@each("is_lines", [False, True])
-def test_null_in_an_optional_batch_field_counts_as_absent(message, *, is_lines):
+@each("is_ndjson", [False, True])
+def test_null_in_an_optional_batch_field_counts_as_absent(message, *, is_ndjson):
     """This also holds for the strict reader, which a backslash tends to select."""
     for other in (b'{"message":"y","key":null}', b'{"message":"\\u0022y"}'):
         entries = [b'{"message":%b,"key":null,"topic":null}' % message, other]
-        body = b"\n".join(entries) if is_lines else b"[%b]" % b",".join(entries)
-        request = parse(body, is_lines=is_lines)
+        body = b"\n".join(entries) if is_ndjson else b"[%b]" % b",".join(entries)
+        request = parse(body, is_ndjson=is_ndjson)
         assert (request.keys, request.topics) == ((), ())
 
 
@@ -57,12 +59,12 @@ _ENTRIES = _entry_lists() | _entry_lists(key=st.text(min_size=1, max_size=5))
 
 
 @given(
-    entries=_ENTRIES, is_lines=st.booleans(), is_ascii=st.booleans(), end=st.sampled_from(" \r\n")
+    entries=_ENTRIES, is_ndjson=st.booleans(), is_ascii=st.booleans(), end=st.sampled_from(" \r\n")
 )
-def test_messages_and_keys_come_back_as_they_were_sent(entries, end, *, is_lines, is_ascii):
+def test_messages_and_keys_come_back_as_they_were_sent(entries, end, *, is_ndjson, is_ascii):
     texts = [json.dumps(entry, ensure_ascii=is_ascii) for entry in entries]
-    body = "\n".join(texts) + end if is_lines else f"[{','.join(texts)}]{end}"
-    request = parse(body.encode(), is_lines=is_lines)
+    body = "\n".join(texts) + end if is_ndjson else f"[{','.join(texts)}]{end}"
+    request = parse(body.encode(), is_ndjson=is_ndjson)
     assert [json.loads(message) for message in request.messages] == [e["message"] for e in entries]
     keys = [entry.get("key") for entry in entries]
     assert request.keys == (() if keys == [None] * len(keys) else tuple(keys))
@@ -83,11 +85,11 @@ def test_batch_key_is_set_on_the_first_and_last_message():
 def test_messages_may_be_any_json_and_are_kept_as_their_compact_text():
     entries = [b'{"message":{"b": 1.10, "a":[1, "x y"]}}', b'{"message":7,"topic":"t"}', GOOD]
     expected = ['{"b":1.10,"a":[1,"x y"]}', "7", "good"]
-    for body, is_lines in (
+    for body, is_ndjson in (
         (b"\n".join(entries), True),
         (b"[" + b" , ".join(entries) + b"]", False),
     ):
-        request = parse(body, is_lines=is_lines)
+        request = parse(body, is_ndjson=is_ndjson)
         assert [json.loads(message) for message in request.messages] == expected
         assert request.topics == (None, "t", None)
 
@@ -135,19 +137,19 @@ BAD_ENTRIES = [
 
 
 @each("line", [1, 2, 3])
-@each("is_lines", [False, True])
+@each("is_ndjson", [False, True])
 @each(("bad", "name", "expected_text"), BAD_ENTRIES)
 def test_one_invalid_entry_rejects_the_batch_and_is_identified(
-    bad, name, expected_text, line, *, is_lines
+    bad, name, expected_text, line, *, is_ndjson
 ):
     entries = [GOOD] * 4
     entries[line - 1] = bad
-    body = b"\n".join(entries) if is_lines else b"[" + b",".join(entries) + b"]"
-    problem = refused(body, is_lines=is_lines).problem
+    body = b"\n".join(entries) if is_ndjson else b"[" + b",".join(entries) + b"]"
+    problem = refused(body, is_ndjson=is_ndjson).problem
     assert problem.kind.name == name, problem
     assert problem.extensions["line"] == line
     assert expected_text in problem.detail
-    assert f"{'line' if is_lines else 'entry'} {line}" in problem.detail
+    assert f"{'line' if is_ndjson else 'entry'} {line}" in problem.detail
 
 
 @each(
@@ -173,7 +175,7 @@ def test_malformed_array_is_refused(body, expected_text):
 
 @each("body", [b"", b"\n", b" \r\n\t\n"])
 def test_lines_without_an_entry_are_refused(body):
-    assert "contains no entries" in refused(body, is_lines=True).problem.detail
+    assert "contains no entries" in refused(body, is_ndjson=True).problem.detail
 
 
 @each(
@@ -191,20 +193,20 @@ def test_lines_without_an_entry_are_refused(body):
     ],
 )
 def test_a_line_is_exactly_one_object(body, line, expected_text):
-    problem = refused(body, is_lines=True).problem
+    problem = refused(body, is_ndjson=True).problem
     assert problem.extensions["line"] == line
     assert expected_text in problem.detail
 
 
-@each("is_lines", [False, True])
+@each("is_ndjson", [False, True])
 @each("entries", [6, 21, 100])
-def test_more_entries_than_the_limit_are_too_large(entries, *, is_lines):
+def test_more_entries_than_the_limit_are_too_large(entries, *, is_ndjson):
     exact = [GOOD] * 5
-    body = b"\n".join(exact) if is_lines else b"[" + b",".join(exact) + b"]"
-    assert len(parse(body, is_lines=is_lines).messages) == 5
+    body = b"\n".join(exact) if is_ndjson else b"[" + b",".join(exact) + b"]"
+    assert len(parse(body, is_ndjson=is_ndjson).messages) == 5
     more = [GOOD] * entries
-    body = b"\n".join(more) if is_lines else b"[" + b",".join(more) + b"]"
-    problem = refused(body, is_lines=is_lines).problem
+    body = b"\n".join(more) if is_ndjson else b"[" + b",".join(more) + b"]"
+    problem = refused(body, is_ndjson=is_ndjson).problem
     assert (problem.kind.name, problem.extensions) == ("too-large", {"limit": 5})
     assert "more than 5 entries" in problem.detail
 
@@ -267,10 +269,12 @@ def test_accepted_batch_grows_less_in_the_log_than_the_limits_assume(entries, *,
     """`Limits` relies on this bound to guarantee that an accepted batch fits the format."""
     body = json.dumps(entries, ensure_ascii=is_ascii, separators=(",", ":")).encode()
     in_log = _largest_in_log(parse(body))
-    assert in_log <= len(body) + len(entries) * ENTRY_GROWTH_BYTES + BODY_SLACK_BYTES
+    assert in_log <= len(body) + len(entries) * ENTRY_LOG_OVERHEAD_BYTES + BODY_SLACK_BYTES
     of_batch = parse(json.dumps([{"message": e["message"]} for e in entries]).encode())
     longest = AppendRequest(of_batch.messages, None, None, ("\0" * KEY_BYTES_MAX,))
-    assert _largest_in_log(longest) <= len(body) + len(entries) * ENTRY_GROWTH_BYTES + 64 * 1024
+    assert (
+        _largest_in_log(longest) <= len(body) + len(entries) * ENTRY_LOG_OVERHEAD_BYTES + 64 * 1024
+    )
 
 
 # --- memory use -----------------------------------------------------------------------------
@@ -285,19 +289,19 @@ HUGE_ENTRIES = [
 ]
 
 
-@each("is_lines", [False, True])
+@each("is_ndjson", [False, True])
 @each("entry", HUGE_ENTRIES)
-def test_invalid_entry_is_refused_without_building_its_objects(entry, *, is_lines):
+def test_invalid_entry_is_refused_without_building_its_objects(entry, *, is_ndjson):
     """As Python objects, 4 MiB of such JSON need 100 MB and block the event loop for 0.4 s."""
-    body = entry if is_lines else b"[" + entry + b"]"
-    assert _peak_allocation(lambda: refused(body, is_lines=is_lines)) < 3 * len(body)
+    body = entry if is_ndjson else b"[" + entry + b"]"
+    assert _peak_allocation(lambda: refused(body, is_ndjson=is_ndjson)) < 3 * len(body)
 
 
-@each("is_lines", [False, True])
-def test_large_json_message_is_read_without_building_its_objects(*, is_lines):
+@each("is_ndjson", [False, True])
+def test_large_json_message_is_read_without_building_its_objects(*, is_ndjson):
     entry = b'{"message":[' + b"{}," * MANY + b"0]}"
-    body = entry if is_lines else b"[" + entry + b"]"
-    assert _peak_allocation(lambda: refused(body, is_lines=is_lines)) < 6 * len(body)
+    body = entry if is_ndjson else b"[" + entry + b"]"
+    assert _peak_allocation(lambda: refused(body, is_ndjson=is_ndjson)) < 6 * len(body)
 
 
 def _peak_allocation(call):

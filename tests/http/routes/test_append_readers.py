@@ -93,12 +93,14 @@ def test_entry_has_the_same_outcome_in_every_form(entry):
 @example([b'{"message":"a","key":null,"k\\u0065y":null}'], True)
 @example([b'{"message":"a"},{"message":"b"}'], True)
 @example([b'{"message":"a"', b'"key":"b"},{"message":"c"}'], True)
-def test_fast_and_strict_reader_agree_on_a_batch(entries, is_lines):
-    batch = BatchBody(b"\n".join(entries) if is_lines else b"[%b]" % b",".join(entries), is_lines)
+def test_fast_and_strict_reader_agree_on_a_batch(entries, is_ndjson):
+    batch = BatchBody(b"\n".join(entries) if is_ndjson else b"[%b]" % b",".join(entries), is_ndjson)
     fast = read_batch_fast(batch, LIMITS.batch_entries_max)
     if fast is None:
         with pytest.raises(HttpError):
-            parse_append(batch.body, BodyKind.LINES if is_lines else BodyKind.JSON, b"", (), LIMITS)
+            parse_append(
+                batch.body, BodyKind.LINES if is_ndjson else BodyKind.JSON, b"", (), LIMITS
+            )
     else:
         assert fast == read_batch_strict(batch, LIMITS)
 

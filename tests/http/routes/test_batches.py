@@ -169,10 +169,10 @@ def test_batch_limit_is_exactly_ten_thousand_entries(master):
 SMALL = Limits(message_bytes_max=1000, batch_bytes_max=80_000)
 
 
-def _body(size, *, is_lines):
+def _body(size, *, is_ndjson):
     """Return a valid batch of exactly `size` bytes."""
     entries = [b'{"message":"%b"}' % (b"x" * 900)] * (size // 1000)
-    body = b"\n".join(entries) if is_lines else b"[%b]" % b",".join(entries)
+    body = b"\n".join(entries) if is_ndjson else b"[%b]" % b",".join(entries)
     return body + b" " * (size - len(body))
 
 
@@ -193,11 +193,11 @@ def _send(connection, body, headers, *, is_chunked):
 @each("headers", [JSON, LINES])
 @each("size_max", [60_000, 80_000])
 def test_the_limit_of_a_body_is_exact(headers, size_max, *, is_chunked):
-    is_lines = headers == LINES
+    is_ndjson = headers == LINES
     limits = Limits(message_bytes_max=1000, batch_bytes_max=size_max)
     assert 60_000 < limits.body_bytes_max < 80_000
     with PooledServer(limits=limits) as server, server.connect() as connection:
-        body = _body(size_max, is_lines=is_lines)
+        body = _body(size_max, is_ndjson=is_ndjson)
         assert _send(connection, body, headers, is_chunked=is_chunked).status == 200
         stored = len(server.node.lines)
         response = _send(connection, body + b" ", headers, is_chunked=is_chunked)
@@ -229,7 +229,7 @@ def test_batches_count_among_the_bytes_in_flight_and_the_waiting_appends():
         server.connect() as other,
     ):
         server.node.reachable = 2
-        body = _body(60_000, is_lines=False)
+        body = _body(60_000, is_ndjson=False)
         holder.send(request_bytes("POST", "/logs?w=3", body))
         wait_until(lambda: server.node.waiting == 1, "the append waits")
         assert server.app.log_routes.appends.bytes_in_flight == 60_000
@@ -253,6 +253,6 @@ def test_batches_count_among_the_bytes_in_flight_and_the_waiting_appends():
 def test_batch_size_is_also_limited_by_the_bytes_in_flight():
     limits = Limits(message_bytes_max=1000, request_bytes_max=80_000)
     with PooledServer(limits=limits) as server, server.connect() as connection:
-        response = connection.append(_body(80_001, is_lines=False))
+        response = connection.append(_body(80_001, is_ndjson=False))
         assert (response.status, response.problem()["limit"]) == (413, 80_000)
         assert server.node.lines == []

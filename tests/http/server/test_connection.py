@@ -147,7 +147,7 @@ def test_connection_without_a_request_gets_the_header_timeout():
 def test_stalled_client_is_disconnected_within_15_seconds_by_default():
     """With the default settings, a missed deadline is detected at most two sweeps late."""
     timeouts = ClientTimeouts()
-    for seconds in (timeouts.headers_s, timeouts.body_s, timeouts.unread_s):
+    for seconds in (timeouts.headers_s, timeouts.body_s, timeouts.unread_response_s):
         assert seconds + 2 * SWEEP_INTERVAL_S < 15
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from replog.http.problems import HttpError
-from replog.http.server.connection import UNBUDGETED_BYTES
+from replog.http.server.connection import BUDGET_EXEMPT_BYTES
 from replog.http.server.parser import (
     CACHED_HEADS_MAX,
     CHUNKS_PER_CALL_MAX,
@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 
 TOO_MANY_HEADERS = b"GET /livez HTTP/1.1\r\nHost: x\r\n" + b"a:b\r\n" * HEADERS_MAX + b"\r\n"
 TOO_LONG_HEAD = b"GET /livez HTTP/1.1\r\nHost: x\r\nX: " + b"x" * HEAD_BYTES_MAX
-LARGE_HEADERS = {"X": "x" * UNBUDGETED_BYTES}
+LARGE_HEADERS = {"X": "x" * BUDGET_EXEMPT_BYTES}
 
 
 def _head(*lines, first=b"POST /logs HTTP/1.1", host=b"Host: x"):

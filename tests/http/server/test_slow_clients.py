@@ -13,7 +13,7 @@ import pytest
 
 from replog.core.types import EntryId
 from replog.http.limits import ClientTimeouts
-from replog.http.server.connection import UNBUDGETED_BYTES, HttpProtocol
+from replog.http.server.connection import BUDGET_EXEMPT_BYTES, HttpProtocol
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.raw import request_bytes
@@ -44,10 +44,13 @@ def connection_lost(monkeypatch):
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP_USER_TIMEOUT")
 
 
-def _server_with(*, unread_s, idle_s=LONG_TIMEOUT_S):
+def _server_with(*, unread_response_s, idle_s=LONG_TIMEOUT_S):
     return PooledServer(
         timeouts=ClientTimeouts(
-            headers_s=LONG_TIMEOUT_S, body_s=LONG_TIMEOUT_S, idle_s=idle_s, unread_s=unread_s
+            headers_s=LONG_TIMEOUT_S,
+            body_s=LONG_TIMEOUT_S,
+            idle_s=idle_s,
+            unread_response_s=unread_response_s,
         ),
         sweep_interval_s=0.02,
     )
@@ -60,7 +63,10 @@ def _fill(server):
 
 
 def test_unread_responses_close_a_pipelined_connection(connection_lost):
-    with _server_with(unread_s=0.1) as server, server.connect(receive_buffer=65536) as connection:
+    with (
+        _server_with(unread_response_s=0.1) as server,
+        server.connect(receive_buffer=65536) as connection,
+    ):
         _fill(server)
         connection.send(READ * 3)
         assert connection_lost.wait(DEADLINE_S)
@@ -68,7 +74,10 @@ def test_unread_responses_close_a_pipelined_connection(connection_lost):
 
 
 def test_append_after_an_unread_response_is_not_stored(connection_lost):
-    with _server_with(unread_s=0.1) as server, server.connect(receive_buffer=65536) as connection:
+    with (
+        _server_with(unread_response_s=0.1) as server,
+        server.connect(receive_buffer=65536) as connection,
+    ):
         _fill(server)
         connection.send(READ + request_bytes("POST", "/logs", b'{"message":"x"}'))
         assert connection_lost.wait(DEADLINE_S)
@@ -77,7 +86,7 @@ def test_append_after_an_unread_response_is_not_stored(connection_lost):
 
 def test_idle_connection_with_an_unread_response_is_closed(connection_lost):
     with (
-        _server_with(unread_s=0.1, idle_s=0.1) as server,
+        _server_with(unread_response_s=0.1, idle_s=0.1) as server,
         server.connect(receive_buffer=65536) as connection,
     ):
         _fill(server)
@@ -88,7 +97,10 @@ def test_idle_connection_with_an_unread_response_is_closed(connection_lost):
 
 @pytest.mark.parametrize("target", ["/logs", "/logs/1", "/logs/stream?from=1"])
 def test_unread_stream_is_aborted_and_frees_its_slot(connection_lost, target):
-    with _server_with(unread_s=0.1) as server, server.connect(receive_buffer=65536) as connection:
+    with (
+        _server_with(unread_response_s=0.1) as server,
+        server.connect(receive_buffer=65536) as connection,
+    ):
         _fill(server)
         server.node.in_memory_entries = 0
         server.on_loop(lambda: server.node.commit_watcher.make_visible(EntryId(1)))
@@ -101,7 +113,10 @@ def test_unread_stream_is_aborted_and_frees_its_slot(connection_lost, target):
 
 
 def test_subscriber_with_a_constant_backlog_is_not_treated_as_stalled():
-    with _server_with(unread_s=0.1) as server, server.connect(receive_buffer=65536) as connection:
+    with (
+        _server_with(unread_response_s=0.1) as server,
+        server.connect(receive_buffer=65536) as connection,
+    ):
         connection.send(request_bytes("GET", "/logs/stream?from=1"))
         assert connection.read_response(is_endless=True).status == 200
         for number in range(1, 200):
@@ -114,7 +129,7 @@ def test_subscriber_with_a_constant_backlog_is_not_treated_as_stalled():
 def test_slow_reader_gets_the_complete_response(headers):
     """For longer than the timeouts, the server sees the connection as idle or closing."""
     with (
-        _server_with(unread_s=0.6, idle_s=0.1) as server,
+        _server_with(unread_response_s=0.6, idle_s=0.1) as server,
         server.connect(receive_buffer=65536) as connection,
     ):
         _fill(server)
@@ -130,7 +145,7 @@ def test_slow_reader_gets_the_complete_response(headers):
 @needs_linux
 def test_client_stalled_only_in_the_kernel_buffers_is_disconnected(connection_lost):
     """The responses fit in the socket buffers, so a sweep cannot see that they are unread."""
-    timeouts = ClientTimeouts(unread_s=0.3)
+    timeouts = ClientTimeouts(unread_response_s=0.3)
     with (
         PooledServer(timeouts=timeouts, sweep_interval_s=LONG_TIMEOUT_S) as server,
         server.connect(receive_buffer=4096) as client,
@@ -142,7 +157,7 @@ def test_client_stalled_only_in_the_kernel_buffers_is_disconnected(connection_lo
 
 @needs_linux
 def test_replication_connection_has_no_unread_timeout():
-    with _server_with(unread_s=0.1) as server, server.connect() as link:
+    with _server_with(unread_response_s=0.1) as server, server.connect() as link:
         link.send(request_bytes("GET", "/replication", None, LINK))
         wait_until(lambda: server.node.links == 1, "the replication connection is established")
         [transport] = server.node.transports
@@ -156,7 +171,7 @@ def test_replication_connection_has_no_unread_timeout():
 # --- the buffer budget --------------------------------------------------------------------------
 
 
-LONG_READ = request_bytes("GET", "/logs", None, {"X": "x" * UNBUDGETED_BYTES})
+LONG_READ = request_bytes("GET", "/logs", None, {"X": "x" * BUDGET_EXEMPT_BYTES})
 
 
 @pytest.fixture
@@ -207,7 +222,7 @@ MIB = 1024 * 1024
 def large():
     """An 8 MB log, which exceeds the socket buffers, on a server with a long read timeout."""
     message = encode_message("x" * 50_000)
-    with PooledServer(timeouts=ClientTimeouts(unread_s=3600)) as server:
+    with PooledServer(timeouts=ClientTimeouts(unread_response_s=3600)) as server:
         server.node.lines = [entry_line(EntryId(entry_id), message) for entry_id in range(1, 161)]
         server.node.chunk_entries = 20
         server.state.buffer_budget.limit = 3 * MIB

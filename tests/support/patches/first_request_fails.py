@@ -18,4 +18,4 @@ async def _call(routes: LogRoutes, scope: Scope, receive: Receive, send: Send) -
 
 
 LogRoutes.__call__ = _call  # type: ignore[method-assign, assignment]
-LogRoutes.serve_without_task = lambda *_: None  # type: ignore[method-assign]
+LogRoutes.serve_fast_path = lambda *_: None  # type: ignore[method-assign]

@@ -17,7 +17,7 @@ from replog.http.api_schema import (
     seconds_parameter,
 )
 from replog.http.body import discard_body
-from replog.http.forwarding import FORWARDING_OPT_IN, Forwarder
+from replog.http.forwarding import FORWARDING_OPT_IN_HEADER, Forwarder
 from replog.http.limits import Limits
 from replog.http.problems import (
     PROBLEMS,
@@ -26,7 +26,7 @@ from replog.http.problems import (
     raise_if_trimmed,
     translate_read_error,
 )
-from replog.http.responses import JSON_HEADER, NO_STORE, send_response
+from replog.http.responses import JSON_HEADER, NO_STORE_HEADER, send_response
 from replog.http.routes.append import LOG_MASTER_HEADER_DOC, refusal_to_problem
 from replog.http.routes.append_options import WRITE_CONCERN_PARAMETER
 from replog.node.node import Node
@@ -39,7 +39,9 @@ _WAIT_PARAMETER = seconds_parameter(
     maximum=3600,
     default=0,
 )
-PARAMETERS = Parameters(_ID_PARAMETER, WRITE_CONCERN_PARAMETER, _WAIT_PARAMETER, FORWARDING_OPT_IN)
+PARAMETERS = Parameters(
+    _ID_PARAMETER, WRITE_CONCERN_PARAMETER, _WAIT_PARAMETER, FORWARDING_OPT_IN_HEADER
+)
 
 _PROBLEMS = (
     "bad-write-concern",
@@ -145,7 +147,7 @@ class AcksRoute:
             raise HttpError(self._refusal_problem(receipt))
         body = msgspec.json.encode(receipt)
         length = (b"content-length", b"%d" % len(body))
-        await send_response(send, 200, (JSON_HEADER, NO_STORE, length), body)
+        await send_response(send, 200, (JSON_HEADER, NO_STORE_HEADER, length), body)
 
     async def _forward_to_master(self, scope: Scope, send: Send, wait_s: float) -> bool:
         """Relay the master's response, or return False if this node has become the master."""

@@ -6,7 +6,7 @@
                       │                                              │
                       └──────▶ the master, by `Forwarder` ◀──────────┘ if it has stepped down
 
-Nearly all requests arrive complete and are served without a task, by `begin_without_task`. `append`
+Nearly all requests arrive complete and are served without a task, by `begin_fast_path`. `append`
 handles those that arrive in pieces, are rejected, or must be forwarded.
 """
 
@@ -33,16 +33,16 @@ from replog.http.api_schema import (
     JSON_BODY_DESCRIPTION,
     Parameters,
     Schema,
-    describe_form_labelled_json,
     describe_json_response,
+    describe_json_sent_as_form,
     describe_operation,
     describe_responses,
     one_of_schema,
 )
 from replog.http.auth import Access, forbidden_topic_error, missing_role_error
 from replog.http.body import BodyBudget, read_body
-from replog.http.forwarding import FORWARDING_OPT_IN, Forwarder, can_forward, problem_name
-from replog.http.json_body import APPEND_KINDS, BodyKind, parse_body_kind
+from replog.http.forwarding import FORWARDING_OPT_IN_HEADER, Forwarder, can_forward, problem_name
+from replog.http.json_body import APPEND_FORMATS, BodyKind, parse_body_kind
 from replog.http.limits import Limits, WaitingAppends
 from replog.http.problems import (
     PROBLEMS,
@@ -125,7 +125,7 @@ class AppendRoute:
     def bytes_in_flight(self) -> int:
         return self.body_budget.reserved_bytes + self.waiting.size
 
-    def begin_without_task(
+    def begin_fast_path(
         self, head: RequestHead, body: bytes, on_response: ResponseCallback
     ) -> AppendInProgress | None:
         """Start an append whose body is complete. Return None if it needs the slower ASGI path."""
@@ -138,13 +138,13 @@ class AppendRoute:
             plain = SIMPLE_BODY_PATTERN.fullmatch(body)
             if (
                 plain is None
-                or not isinstance(cached_head, AppendHead)
+                or not isinstance(cached_head, CachedAppendOptions)
                 or len(body) > self._plain_bytes_max
             ):
                 body = body.removeprefix(BYTE_ORDER_MARK)
                 return self._begin(head.headers, head.fields, head.query, body, on_response)
             request = replace(cached_head.request, messages=(plain[1],))
-            return self.begin_parsed(
+            return self.begin_parsed_request(
                 request,
                 len(body),
                 on_response,
@@ -154,13 +154,13 @@ class AppendRoute:
         except HttpError:
             return None
 
-    def _parse_head(self, head: RequestHead) -> AppendHead | None:
+    def _parse_head(self, head: RequestHead) -> CachedAppendOptions | None:
         fields = head.fields
         is_simple = len(fields) == len(head.headers) and _OPTION_HEADERS.isdisjoint(fields)
-        if not is_simple or parse_body_kind(fields, APPEND_KINDS) is not BodyKind.JSON:
+        if not is_simple or parse_body_kind(fields, APPEND_FORMATS) is not BodyKind.JSON:
             return None
         request = single_append_request(b'""', parse_options({}, head.query))
-        return AppendHead(request, can_forward(fields), self._access.author(fields))
+        return CachedAppendOptions(request, can_forward(fields), self._access.author(fields))
 
     async def append(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve an append through ASGI.
@@ -176,7 +176,7 @@ class AppendRoute:
                 raise http_error("not-ready", f"{text} Send it again in a moment.")
             raise HttpError(_not_the_master_problem(self.node.master_url))
         fields = dict(headers)
-        parse_body_kind(fields, APPEND_KINDS)  # Reject a wrong type before reading the body.
+        parse_body_kind(fields, APPEND_FORMATS)  # Reject a wrong type before reading the body.
         body = await read_body(receive, fields, self._body_bytes_max, budget=self.body_budget)
         size = len(body)
         response_future: asyncio.Future[CompleteResponse] = (
@@ -210,7 +210,9 @@ class AppendRoute:
             if not response_future.done():
                 response_future.set_result(response)
 
-        append = self.begin_parsed(request, size, on_response, author, may_forward=may_forward)
+        append = self.begin_parsed_request(
+            request, size, on_response, author, may_forward=may_forward
+        )
         try:
             return await response_future
         finally:
@@ -227,15 +229,15 @@ class AppendRoute:
         """Parse and start an append. `fields` is `headers` by name. Raises: HttpError."""
         if len(fields) != len(headers):
             _refuse_repeated_content_headers(headers)
-        kind = parse_body_kind(fields, APPEND_KINDS)
+        kind = parse_body_kind(fields, APPEND_FORMATS)
         options = () if _OPTION_HEADERS.isdisjoint(fields) else self._option_headers(headers)
         request = parse_append(body, kind, query, options, self._limits)
         author = self._access.author(fields)
-        return self.begin_parsed(
+        return self.begin_parsed_request(
             request, len(body), on_response, author, may_forward=can_forward(fields)
         )
 
-    def begin_parsed(
+    def begin_parsed_request(
         self,
         request: AppendRequest,
         size: int,
@@ -286,7 +288,7 @@ class AppendRoute:
         return append_response(outcome, request, self.node)
 
 
-class AppendHead(msgspec.Struct, frozen=True):
+class CachedAppendOptions(msgspec.Struct, frozen=True):
     """The options in a request head, cached so that repeated appends need not parse them again.
 
     `request` is a template with an empty message.
@@ -638,7 +640,7 @@ _REQUEST_BODY: Schema = {
                 "a batch": {"value": [{"message": "one"}, {"message": "two"}]},
             },
         },
-        "application/x-www-form-urlencoded": describe_form_labelled_json(
+        "application/x-www-form-urlencoded": describe_json_sent_as_form(
             one_of_schema("Append", "Batch")
         ),
         "application/x-ndjson": _NDJSON_CONTENT,
@@ -706,7 +708,7 @@ APPEND_OPERATION = describe_operation(
         ),
         KEY_HEADER,
         EXPECT_HEADER,
-        FORWARDING_OPT_IN,
+        FORWARDING_OPT_IN_HEADER,
     ),
     body=_REQUEST_BODY,
     responses={

@@ -32,7 +32,7 @@ from replog.http.routes.append_options import (
     TOPIC_PARAMETER,
     WRITE_CONCERN_SPELLINGS,
     AppendRequestOptions,
-    are_plain_topics,
+    are_valid_ascii_topics,
     parse_header_options,
     parse_options,
     why_key_is_invalid,
@@ -82,7 +82,7 @@ class AppendRequest(msgspec.Struct, frozen=True, gc=False):
     author: str | None = None
 
 
-_MESSAGE_META = field_doc(
+_MESSAGE_FIELD_DOC = field_doc(
     "A string, or any other JSON, which is stored as its compact text. At most 1 MiB of UTF-8 by "
     "default.",
     type=["string", "object", "array", "number", "boolean", "null"],
@@ -94,7 +94,7 @@ _MESSAGE_META = field_doc(
 class BatchEntry(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """One entry of a batch. Options for the whole batch go in the query or the headers."""
 
-    message: Annotated[object, _MESSAGE_META]
+    message: Annotated[object, _MESSAGE_FIELD_DOC]
     key: Annotated[
         str | UnsetType,
         field_doc(KEY_PARAMETER.description, **nullable_schema(KEY_PARAMETER.schema)),
@@ -112,8 +112,8 @@ APPEND_SCHEMA: Schema = {
     "additionalProperties": False,
     "properties": {
         "message": {
-            "description": _MESSAGE_META.description,
-            **(_MESSAGE_META.extra_json_schema or {}),
+            "description": _MESSAGE_FIELD_DOC.description,
+            **(_MESSAGE_FIELD_DOC.extra_json_schema or {}),
         },
         **{
             parameter.name: {
@@ -294,10 +294,12 @@ def _encode_batch_messages(batch: BatchBody, texts: list[str], limits: Limits) -
         messages = ()
     if messages and max(map(len, messages)) - 2 <= limits.message_bytes_max:
         return messages
-    return tuple(_encode_with_line(batch, line, text, limits) for line, text in enumerate(texts, 1))
+    return tuple(
+        _encode_batch_message(batch, line, text, limits) for line, text in enumerate(texts, 1)
+    )
 
 
-def _encode_with_line(batch: BatchBody, line: int, text: str, limits: Limits) -> bytes:
+def _encode_batch_message(batch: BatchBody, line: int, text: str, limits: Limits) -> bytes:
     try:
         return encode_text(text, limits)
     except HttpError as error:
@@ -314,7 +316,7 @@ def _validate_topics(
     if entry_topics.count(None) == len(entry_topics):
         return () if batch_topic is None else (batch_topic,) * len(entry_topics)
     names = [topic for topic in entry_topics if topic is not None]
-    if batch_topic is None and are_plain_topics(names):  # the common case
+    if batch_topic is None and are_valid_ascii_topics(names):  # the common case
         return tuple(entry_topics)
     for line, topic in enumerate(entry_topics, start=1):
         if topic is None:

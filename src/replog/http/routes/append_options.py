@@ -19,7 +19,7 @@ from replog.core.topics import AppendCondition, TopicConditions
 from replog.core.types import EntryId, LogId
 from replog.core.write_concern import WriteConcern
 from replog.http.api_schema import (
-    NUMBER_MAX,
+    INTEGER_PARAMETER_MAX,
     QUERY_BYTES_MAX,
     Parameter,
     Parameters,
@@ -204,7 +204,7 @@ TIMEOUT_S_MAX = 1e9
 """The cap on append timeouts, about 31 years. Longer ones would overflow the tick counter."""
 
 
-def _valid_timeout_s(seconds: object) -> float | None:
+def _validate_timeout_s(seconds: object) -> float | None:
     if not isinstance(seconds, int | float) or isinstance(seconds, bool):
         return None
     is_valid = 0 <= seconds < math.inf
@@ -216,13 +216,13 @@ _TIMEOUT_PARAMETER = Parameter(
     "Seconds to wait for the write concern before responding with 202. 0 responds as soon as the "
     "master has stored the append. By default there is no limit, unless the node configures one.",
     {"type": "number", "minimum": 0},
-    lambda text: _valid_timeout_s(parse_number(text)),
+    lambda text: _validate_timeout_s(parse_number(text)),
     "a number of seconds, 0 or more, such as timeout=1.5; omit it to wait without limit",
 )
 
 
 def _parse_timeout_field(value: object) -> float:
-    seconds = _valid_timeout_s(value)
+    seconds = _validate_timeout_s(value)
     if seconds is None:
         valid_values = _TIMEOUT_PARAMETER.valid_values.replace("timeout=", "")
         text = f'The field "timeout" is {describe_value(value)}, and must be {valid_values}.'
@@ -238,7 +238,7 @@ _TIMEOUT_OPTION = _AppendOption(
 # --- idempotency key -----------------------------------------------------------------------
 
 _QUOTED_KEY = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
-_QUOTED_KEY_MAX = 2 * KEY_BYTES_MAX + 2
+_QUOTED_KEY_CHARS_MAX = 2 * KEY_BYTES_MAX + 2
 """The longest valid quoted key. Longer headers are rejected before the regular expression runs.
 
 Matching needs 160 bytes of memory per byte of the header.
@@ -279,7 +279,7 @@ def _parse_key_field(value: object) -> str:
 
 def _parse_key_header(text: str) -> str:
     if text.startswith('"'):
-        if len(text) > _QUOTED_KEY_MAX:
+        if len(text) > _QUOTED_KEY_CHARS_MAX:
             raise KEY_HEADER.invalid_error(
                 f"is {len(text)} bytes with its quotes, but a key is limited to {KEY_BYTES_MAX}."
             )
@@ -327,7 +327,7 @@ _ETAG = re.compile(r'"([0-9a-f]{32})\.[0-9]+-([1-9][0-9]{0,14})\.[0-9a-f]{32}\.[
 
 
 def _parse_expect_field(value: object) -> int:
-    if type(value) is int and 0 <= value <= NUMBER_MAX:  # not a boolean
+    if type(value) is int and 0 <= value <= INTEGER_PARAMETER_MAX:  # not a boolean
         return value
     raise http_error(
         "bad-field",
@@ -398,7 +398,7 @@ def why_topic_is_invalid(value: object) -> str | None:
     return None
 
 
-def are_plain_topics(names: Collection[str]) -> bool:
+def are_valid_ascii_topics(names: Collection[str]) -> bool:
     """Return True if all `names` are valid ASCII topics.
 
     If False, check each with `why_topic_is_invalid`.

@@ -58,7 +58,7 @@ _LAST_PARAMETER = integer_parameter(
 _FROM_PARAMETER = integer_parameter(
     "from", "Return entries from this id instead of the newest.", minimum=1
 )
-_CUT_PARAMETER = integer_parameter(
+_MESSAGE_LENGTH_PARAMETER = integer_parameter(
     "cut", "Truncate messages to this many characters.", maximum=MESSAGE_CHARS_MAX, default=200
 )
 _AFTER_SEQ_PARAMETER = integer_parameter(
@@ -67,16 +67,16 @@ _AFTER_SEQ_PARAMETER = integer_parameter(
 _AFTER_TIME_PARAMETER = integer_parameter(
     "after_t", "Return only the per-second statistics after this Unix time, in seconds.", default=0
 )
-_SELF_PARAMETER = enum_parameter(
+_THIS_NODE_ONLY_PARAMETER = enum_parameter(
     "self", "Report only on the node that receives the request.", ("1",)
 )
 _PARAMETERS = Parameters(
     _LAST_PARAMETER,
     _FROM_PARAMETER,
-    _CUT_PARAMETER,
+    _MESSAGE_LENGTH_PARAMETER,
     _AFTER_SEQ_PARAMETER,
     _AFTER_TIME_PARAMETER,
-    _SELF_PARAMETER,
+    _THIS_NODE_ONLY_PARAMETER,
 )
 
 
@@ -175,28 +175,33 @@ class ClusterView(msgspec.Struct, frozen=True):
 class ClusterQuery:
     """The parameters of `GET /cluster`, which are sent on to each node."""
 
-    last: int
-    cut: int
-    after: int
-    after_t: int
+    entries_per_node: int
+    message_chars_max: int
+    events_after_seq: int
+    statistics_after_s: int
     first: int | None
 
     @property
-    def target(self) -> str:
+    def request_target(self) -> str:
         """The path and query with which to ask another node for its own report only."""
-        params = {"last": self.last, "cut": self.cut, "after": self.after, "after_t": self.after_t}
+        params = {
+            "last": self.entries_per_node,
+            "cut": self.message_chars_max,
+            "after": self.events_after_seq,
+            "after_t": self.statistics_after_s,
+        }
         range_params = {} if self.first is None else {"from": self.first}
         return f"{CLUSTER_PATH}?{urlencode({**params, **range_params, 'self': 1})}"
 
 
 def parse_cluster_query(params: Mapping[str, str]) -> ClusterQuery:
     """Return the query with its defaults applied. Raise HttpError if a parameter is invalid."""
-    last, cut = _LAST_PARAMETER(params), _CUT_PARAMETER(params)
+    last, cut = _LAST_PARAMETER(params), _MESSAGE_LENGTH_PARAMETER(params)
     return ClusterQuery(
-        last=24 if last is None else last,
-        cut=200 if cut is None else cut,
-        after=_AFTER_SEQ_PARAMETER(params) or 0,
-        after_t=_AFTER_TIME_PARAMETER(params) or 0,
+        entries_per_node=24 if last is None else last,
+        message_chars_max=200 if cut is None else cut,
+        events_after_seq=_AFTER_SEQ_PARAMETER(params) or 0,
+        statistics_after_s=_AFTER_TIME_PARAMETER(params) or 0,
         first=_FROM_PARAMETER(params),
     )
 
@@ -223,7 +228,7 @@ def cluster_router(node: Node, peer_client: PeerClient, access: Access) -> APIRo
         """
         params = _PARAMETERS.parse(request.scope["query_string"])
         query = parse_cluster_query(params)
-        get_view = reporter.view if _SELF_PARAMETER(params) is None else reporter.own_view
+        get_view = reporter.view if _THIS_NODE_ONLY_PARAMETER(params) is None else reporter.own_view
         holder = access.holder(dict(request.scope["headers"]))
         return json_response(redact_view(holder, await get_view(query)))
 
@@ -292,8 +297,8 @@ class ClusterReporter:
         )
         return ClusterView(
             (own, *self._connected_nodes(health)),
-            tuple(timeline.seconds_after(query.after_t)),
-            tuple(timeline.events_after(query.after)),
+            tuple(timeline.seconds_after(query.statistics_after_s)),
+            tuple(timeline.events_after(query.events_after_seq)),
         )
 
     def _connected_nodes(self, health: Health) -> list[NodeView]:
@@ -342,7 +347,9 @@ class ClusterReporter:
         timeout_s = UNRESPONSIVE_NODE_TIMEOUT_S if url in self._timed_out_urls else NODE_TIMEOUT_S
         try:
             async with asyncio.timeout(timeout_s):
-                response = await self._peer_client(self._node.peer_url(url), "GET", query.target)
+                response = await self._peer_client(
+                    self._node.peer_url(url), "GET", query.request_target
+                )
         except (NoResponseError, TimeoutError) as error:
             if isinstance(error, TimeoutError):
                 self._timed_out_urls.add(url)
@@ -363,8 +370,10 @@ class ClusterReporter:
     async def _visible_entries(self, query: ClusterQuery) -> tuple[ShownEntry, ...] | None:
         """Return the requested entries, or None if they cannot be read."""
         visible_id, log_start_id = self._node.commit_watcher.visible_id, self._node.first_id
-        first = query.first or visible_id - query.last + 1
-        requested_ids = range(max(first, log_start_id), min(first + query.last - 1, visible_id) + 1)
+        first = query.first or visible_id - query.entries_per_node + 1
+        requested_ids = range(
+            max(first, log_start_id), min(first + query.entries_per_node - 1, visible_id) + 1
+        )
         missing = [EntryId(item) for item in requested_ids if item not in self._entries]
         try:
             read = await self._read_entries(missing[0], missing[-1]) if missing else []
@@ -374,7 +383,7 @@ class ClusterReporter:
         if any(item not in entries_by_id for item in requested_ids):
             return None
         self._entries = {EntryId(item): entries_by_id[EntryId(item)] for item in requested_ids}
-        return tuple(item.truncated_to(query.cut) for item in self._entries.values())
+        return tuple(item.truncated_to(query.message_chars_max) for item in self._entries.values())
 
     async def _read_entries(self, first: EntryId, last: EntryId) -> list[ShownEntry]:
         lines = self._node.topics.entries(MATCH_ALL_FILTER, first, last, _METADATA_FIELDS)

@@ -12,7 +12,7 @@ from functools import cache
 from hashlib import sha256
 from importlib.resources import files
 
-MODULES = (
+JAVASCRIPT_MODULES = (
     "cluster",
     "acks",
     "consumers",
@@ -25,8 +25,8 @@ MODULES = (
 )
 """The console's JavaScript modules, each listed after the modules that it imports."""
 
-_IMPORT = re.compile(r"^import (.+) from '\./(\w+)\.js'$", re.MULTILINE)
-_EXPORT = re.compile(r"^export (?=(?:const|function|async function) (\w+))", re.MULTILINE)
+_IMPORT_PATTERN = re.compile(r"^import (.+) from '\./(\w+)\.js'$", re.MULTILINE)
+_EXPORT_PATTERN = re.compile(r"^export (?=(?:const|function|async function) (\w+))", re.MULTILINE)
 
 
 @cache
@@ -35,7 +35,9 @@ def console_page() -> tuple[str, str]:
 
     The policy ends with `connect-src`, so the caller can append further origins.
     """
-    return _inline_assets("index.html", "console.css", "".join(map(_wrap_module, MODULES)))
+    return _inline_assets(
+        "index.html", "console.css", "".join(map(_wrap_module, JAVASCRIPT_MODULES))
+    )
 
 
 @cache
@@ -63,8 +65,8 @@ def _read_asset(name: str) -> str:
 def _wrap_module(module: str) -> str:
     """Rewrite an ES module as an immediately invoked function that returns its exports."""
     text = _read_asset(f"{module}.js")
-    exported = ", ".join(_EXPORT.findall(text))
-    text = _EXPORT.sub("", _IMPORT.sub(r"const \1 = \2_js", text))
+    exported = ", ".join(_EXPORT_PATTERN.findall(text))
+    text = _EXPORT_PATTERN.sub("", _IMPORT_PATTERN.sub(r"const \1 = \2_js", text))
     return f"const {module}_js = (() => {{\n{text}return {{ {exported} }}\n}})()\n"
 
 

@@ -26,7 +26,7 @@ from replog.http.api_schema import (
 )
 from replog.http.auth import Access
 from replog.http.body import read_small_body
-from replog.http.forwarding import FORWARDING_OPT_IN, Forwarder, opts_in_to_forwarding
+from replog.http.forwarding import FORWARDING_OPT_IN_HEADER, Forwarder, opts_in_to_forwarding
 from replog.http.json_body import quote_for_error
 from replog.http.problems import PROBLEMS, HttpError, ProblemDetails, http_error
 from replog.http.responses import json_response, to_fastapi_response
@@ -46,7 +46,7 @@ from replog.transport.connection import LINK_PATH, PROTOCOL, UPGRADE_ADVICE
 
 # --- health --------------------------------------------------------------------------------
 
-_PER_REQUEST_REASONS = {
+_PER_REQUEST_REFUSAL_REASONS = {
     RefusalReason.BAD_WRITE_CONCERN,
     RefusalReason.UNKNOWN_ID,
     RefusalReason.PRECONDITION_FAILED,
@@ -60,7 +60,7 @@ STATUSES_BY_ROLE: Final = {
     Role.MASTER: (
         "ok",
         STARTING,
-        *(reason.value for reason in RefusalReason if reason not in _PER_REQUEST_REASONS),
+        *(reason.value for reason in RefusalReason if reason not in _PER_REQUEST_REFUSAL_REASONS),
         DISK_HANGS,
         OUT_OF_FILES,
     ),
@@ -166,7 +166,7 @@ _NODE_PARAMETER = Parameter(
     {"type": "string"},
     str,
 )
-_PARAMETERS = Parameters(_NODE_PARAMETER, FORWARDING_OPT_IN)
+_PARAMETERS = Parameters(_NODE_PARAMETER, FORWARDING_OPT_IN_HEADER)
 
 # --- the routes ----------------------------------------------------------------------------
 
@@ -282,7 +282,9 @@ def _add_delay_routes(router: APIRouter, node: Node, forwarder: Forwarder) -> No
         headers = request.scope["headers"]
         url = _NODE_PARAMETER(_PARAMETERS.parse(request.scope["query_string"]))
         if url is not None and not opts_in_to_forwarding(headers):
-            raise _NODE_PARAMETER.invalid_error(f"requires the header {FORWARDING_OPT_IN.name}: 1.")
+            raise _NODE_PARAMETER.invalid_error(
+                f"requires the header {FORWARDING_OPT_IN_HEADER.name}: 1."
+            )
         if url is not None and url not in (node.url, *node.members):
             raise _NODE_PARAMETER.invalid_error(
                 f"is {quote_for_error(url)}, and must be one of {', '.join(node.members)}."

@@ -67,7 +67,7 @@ APPEND_TIMEOUT_S: Final = 8.0
 """The timeout of each append. It is below the 10 s after which OTLP exporters and GitHub give up.
 """
 
-INLINE_BYTES_MAX: Final = 32 * 1024
+INLINE_PARSE_BYTES_MAX: Final = 32 * 1024
 """JSON and text bodies up to this size are parsed on the event loop, unless they prove slow.
 
 Parsing a small body costs about as much as handing it to a thread.
@@ -168,13 +168,13 @@ class IngestRoute:
         self._appends = appends
         self._limits = limits
         self._access = access
-        self._inline_bytes_max = min(INLINE_BYTES_MAX, limits.batch_body_bytes_max)
+        self._inline_bytes_max = min(INLINE_PARSE_BYTES_MAX, limits.batch_body_bytes_max)
         # A parser's result is counted only when it is complete, and parsers compete with the
         # event loop for the GIL. Running one at a time bounds both the memory and the delay.
         self._parser_executor = ThreadPoolExecutor(1, thread_name_prefix="replog-ingest")
         self.truncated_records = 0
 
-    def begin_without_task(
+    def begin_fast_path(
         self, head: RequestHead, body: bytes, on_response: ResponseCallback
     ) -> AppendInProgress | None:
         """Start a small request on the master. Return None if it needs the slower ASGI path."""
@@ -187,7 +187,7 @@ class IngestRoute:
             batches = self._parse_inline(body.removeprefix(BYTE_ORDER_MARK), delivery)
             if batches and len(batches) == 1 and not (batch := batches[0]).truncated:
                 progress = _IngestProgress(delivery)
-                return self._appends.begin_parsed(
+                return self._appends.begin_parsed_request(
                     _append_request(batch, delivery),
                     batch.size,
                     lambda response: on_response(
@@ -206,7 +206,7 @@ class IngestRoute:
             log_refused_append(scope.get("client"), problem)
             self._appends.outcomes[problem.kind.name] += 1
             if problem.status == 503:
-                problem = replace(problem, kind=_as_503(problem.kind))
+                problem = replace(problem, kind=_as_service_unavailable(problem.kind))
             response = problem_response(problem)
         except ClientDisconnectedError:
             return
@@ -304,7 +304,7 @@ def _parse_delivery(raw_path: bytes, query: bytes, fields: Mapping[bytes, bytes]
         topic=_TOPIC_PARAMETER.parse_or_raise(topic),
         is_otlp=path.endswith(OTLP_SUFFIX),
         split=_SPLIT_PARAMETER(params),
-        dedupes_body=_DEDUPE_PARAMETER(params) is not None,
+        deduplicates_by_body=_DEDUPE_PARAMETER(params) is not None,
         media_type=media_type.strip().lower().decode("latin-1"),
         fields=fields,
     )
@@ -338,10 +338,10 @@ def _failure_response(
     if stored_count:
         kind = replace(kind, is_retryable=False)  # `retryable` would mean nothing was stored.
         detail = f"The first {stored_count} records were stored. The next batch failed: {detail}"
-    return problem_response(ProblemDetails(_as_503(kind), detail))
+    return problem_response(ProblemDetails(_as_service_unavailable(kind), detail))
 
 
-def _as_503(kind: ProblemType) -> ProblemType:
+def _as_service_unavailable(kind: ProblemType) -> ProblemType:
     return replace(kind, status=503, retry_after_s=kind.retry_after_s or 1)
 
 
@@ -377,6 +377,8 @@ INGEST_OPERATION = describe_operation(
             ),
             *("malformed-json", "malformed-text", "too-large", "unsupported-media-type"),
         ),
-        503: describe_problem_response([_as_503(PROBLEMS[name]) for name in _TRANSIENT_PROBLEMS]),
+        503: describe_problem_response(
+            [_as_service_unavailable(PROBLEMS[name]) for name in _TRANSIENT_PROBLEMS]
+        ),
     },
 )

@@ -23,7 +23,7 @@ import msgspec
 
 from replog.core.text import BYTE_ORDER_MARK
 from replog.http.json_body import quote_for_error
-from replog.http.limits import ENTRY_GROWTH_BYTES, Limits
+from replog.http.limits import ENTRY_LOG_OVERHEAD_BYTES, Limits
 from replog.http.problems import http_error
 from replog.http.routes.ingest_json import (
     array_elements,
@@ -55,7 +55,7 @@ class Delivery:
     topic: str
     is_otlp: bool
     split: str | None
-    dedupes_body: bool
+    deduplicates_by_body: bool
     media_type: str
     fields: Mapping[bytes, bytes]
 
@@ -186,10 +186,10 @@ def _group_into_batches(records: Iterable[bytes], limits: Limits) -> list[Ingest
             limit, unit = (RECORDS_MAX, "records") if count > RECORDS_MAX else (total_max, "bytes")
             detail = f"The entries of this request exceed {limit} {unit}. Send smaller batches."
             raise http_error("too-large", detail, limit=limit)
-        free_bytes -= size + ENTRY_GROWTH_BYTES
+        free_bytes -= size + ENTRY_LOG_OVERHEAD_BYTES
         if free_bytes < 0 or not free_entries:
             batches.append(batch := IngestBatch([]))
-            free_bytes = limits.batch_body_bytes_max - size - ENTRY_GROWTH_BYTES
+            free_bytes = limits.batch_body_bytes_max - size - ENTRY_LOG_OVERHEAD_BYTES
             free_entries = limits.batch_entries_max
         free_entries -= 1
         batch.messages.append(message)
@@ -217,7 +217,7 @@ def _truncated_record(record: bytes, limits: Limits) -> bytes:
 def _assign_keys(batches: list[IngestBatch], body: bytes, delivery: Delivery) -> None:
     """Give each batch an idempotency key derived from the delivery id headers and the body."""
     ids = [delivery.fields.get(name, b"") for name in DELIVERY_ID_HEADERS]
-    if not any(ids) and not delivery.dedupes_body:
+    if not any(ids) and not delivery.deduplicates_by_body:
         return
     source = delivery.fields.get(b"ce-source", b"")
     request = sha256(msgspec.json.encode([delivery.topic, source, *ids]))

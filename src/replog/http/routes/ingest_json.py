@@ -26,7 +26,7 @@ msgspec needs about 50 bytes for each element, and `[0,0,…]` can have millions
 
 _VALUE_START = re.compile(rb"[^ \t\r\n]")
 _ELEMENT_START = re.compile(rb"[^ \t\r\n,]")
-_SCALAR = re.compile(rb'"[^"]*"|[^ \t\r\n,"\[\]{}]+|.')
+_SCALAR_PATTERN = re.compile(rb'"[^"]*"|[^ \t\r\n,"\[\]{}]+|.')
 _BRACKET_OR_OTHER_TEXT = re.compile(rb'(?:[^"\[\]{}]{1,100}|"[^"]*"){1,1000}|.')
 """Matches one bracket, or a stretch of strings and other text between brackets.
 
@@ -38,9 +38,9 @@ _CHUNK_BYTES = 64 * 1024
 _TEXT_ESCAPES = {0xDC00 + byte: rf"\x{byte:x}" for byte in range(128, 256)}
 _JSON_ESCAPES = {code: "\\" + escape for code, escape in _TEXT_ESCAPES.items()}
 
-_HEX = "[0-9a-fA-F]"
-_ESCAPE = re.compile(
-    rf"\\(?:\\|u[dD][89abAB]{_HEX}{{2}}\\u[dD][c-fC-F]|(u[dD][89a-fA-F]{_HEX}{{2}}))".encode()
+_HEX_DIGIT = "[0-9a-fA-F]"
+_SURROGATE_ESCAPE_PATTERN = re.compile(
+    rf"\\(?:\\|u[dD][89abAB]{_HEX_DIGIT}{{2}}\\u[dD][c-fC-F]|(u[dD][89a-fA-F]{_HEX_DIGIT}{{2}}))".encode()
 )
 """An escaped backslash, a surrogate pair, or (in the group) a surrogate that is not in a pair."""
 
@@ -65,7 +65,7 @@ def escape_invalid_utf8(data: bytes, *, is_json: bool) -> bytes:
 def escape_lone_surrogates(text: bytes) -> bytes:
     r"""Escape the backslash of each `\uD800` to `\uDFFF` that is not in a pair."""
     result, start = bytearray(), 0
-    for escape in _ESCAPE.finditer(text):
+    for escape in _SURROGATE_ESCAPE_PATTERN.finditer(text):
         if escape[1]:
             result += text[start : escape.start()] + b"\\"
             start = escape.start()
@@ -112,7 +112,7 @@ def _split_by_brackets(text: bytes, value_start: re.Pattern[bytes]) -> Iterator[
     end = 0
     while match := value_start.search(masked, end):
         start, end, depth = match.start(), len(text), 0
-        tokens = _BRACKET_OR_OTHER_TEXT if match[0] in b"[{" else _SCALAR
+        tokens = _BRACKET_OR_OTHER_TEXT if match[0] in b"[{" else _SCALAR_PATTERN
         for token in tokens.finditer(masked, start):
             depth += _DEPTH_CHANGE_BY_BRACKET.get(masked[token.start()], 0)
             if depth <= 0:

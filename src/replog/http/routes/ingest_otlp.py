@@ -21,7 +21,7 @@ from replog.http.routes.ingest_json import array_elements, compact, escape_inval
 _DEPTH_MAX: Final = 100
 """How deeply values may nest. The protobuf libraries have the same limit."""
 
-_COPIED_BYTES_MAX: Final = 32 * 1024 * 1024
+_NESTED_COPY_BYTES_MAX: Final = 32 * 1024 * 1024
 """The limit on a value's size times its depth, because each level of nesting copies the value."""
 
 _FIELD_NUMBERS: Final = {
@@ -128,7 +128,7 @@ def _read_varint(data: memoryview, offset: int) -> tuple[int, int]:
     raise ValueError("a protobuf number is incomplete")
 
 
-_REJECTED_SPELLINGS: Final = {
+_REJECTED_FIELD_NAMES: Final = {
     "scopeLogs": ("scope_logs", "instrumentationLibraryLogs"),
     "logRecords": ("log_records", "logs"),
 }
@@ -138,7 +138,7 @@ Ignoring them like other unknown fields would silently drop records.
 """
 
 _NULL: Final = msgspec.Raw(b"null")
-_JSON_NAMES: Final = (*_FIELD_NUMBERS, *chain.from_iterable(_REJECTED_SPELLINGS.values()))
+_JSON_NAMES: Final = (*_FIELD_NUMBERS, *chain.from_iterable(_REJECTED_FIELD_NAMES.values()))
 _decode_fields = msgspec.json.Decoder(
     msgspec.defstruct("_Fields", [(name, msgspec.Raw, _NULL) for name in _JSON_NAMES], gc=False)
 ).decode
@@ -165,7 +165,7 @@ class _JsonMessage:
         return type(self)(self._get(name, b"{}"))
 
     def repeated(self, name: str, _number: int | None = None, /) -> Iterator[Self]:
-        for other in _REJECTED_SPELLINGS.get(name, ()):
+        for other in _REJECTED_FIELD_NAMES.get(name, ()):
             if self.has(other) and not self.has(name):
                 raise ValueError(f"the field {other} must be named {name}")
         array = bytes(self._get(name, b"[]"))
@@ -217,10 +217,10 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
                     "severity": record.text("severityText"),
                     "severity_number": record.integer("severityNumber"),
                     "event": record.text("eventName"),
-                    "body": _raw_unless_empty(
+                    "body": _raw_json_unless_empty(
                         b"null", _encode_any_value(record.submessage("body"), 0)
                     ),
-                    "attributes": _raw_unless_empty(
+                    "attributes": _raw_json_unless_empty(
                         b"{}",
                         _encode_key_values(
                             record.repeated("attributes", _RECORD_ATTRIBUTES_FIELD_NUMBER)
@@ -229,12 +229,12 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
                     "trace_id": record.binary("traceId", bytes.hex),
                     "span_id": record.binary("spanId", bytes.hex),
                     "scope": scope,
-                    "resource": _raw_unless_empty(b"{}", resource),
+                    "resource": _raw_json_unless_empty(b"{}", resource),
                 }
                 yield encode({name: value for name, value in fields.items() if value})
 
 
-def _raw_unless_empty(empty: bytes, value: bytes) -> msgspec.Raw | None:
+def _raw_json_unless_empty(empty: bytes, value: bytes) -> msgspec.Raw | None:
     return None if value == empty else msgspec.Raw(value)
 
 
@@ -246,7 +246,7 @@ def _format_time(unix_ns: int) -> str | None:
 
 def _encode_any_value(value: _OtlpMessage, depth: int) -> bytes:
     """Return an `AnyValue` as plain JSON."""
-    if depth > _DEPTH_MAX or depth * value.size > _COPIED_BYTES_MAX:
+    if depth > _DEPTH_MAX or depth * value.size > _NESTED_COPY_BYTES_MAX:
         raise ValueError("a value is nested too deeply")
     plain: object
     match name := next(filter(value.has, _VALUE_FIELDS), ""):

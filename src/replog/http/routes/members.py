@@ -274,7 +274,7 @@ class _MembershipChanges:
         )
         health = self._node.health()
         if leaving.has_vote:
-            _require_majority_without(leaving, membership, health)
+            _require_quorum_after_removal(leaving, membership, health)
         if leaving.node_id == health.node_id:
             await self._transfer_leadership(None)
             return None
@@ -350,7 +350,7 @@ def members_view(node: Node) -> MembersView:
     secondaries = {key: item for item in health.secondaries for key in (item.url, item.node_id)}
     master_id = _master_id(health)
     rows = []
-    for item in _members_without_failover(node, health) if membership is None else membership.nodes:
+    for item in _fixed_master_members(node, health) if membership is None else membership.nodes:
         is_self = item.node_id == health.node_id
         secondary = secondaries.get(item.node_id) or secondaries.get(item.url)
         lag = secondary.lag if secondary is not None else None
@@ -385,7 +385,7 @@ def _master_id(health: Health) -> str | None:
     return None if master is None or master.link == LinkPhase.DISCONNECTED else master.node_id
 
 
-def _members_without_failover(node: Node, health: Health) -> Sequence[Member]:
+def _fixed_master_members(node: Node, health: Health) -> Sequence[Member]:
     """Return the members of a cluster without failover, in which only the master is a voter."""
     ids = {secondary.url: secondary.node_id for secondary in health.secondaries}
     ids[node.url] = health.node_id
@@ -420,7 +420,7 @@ def _no_membership_error() -> HttpError:
     )
 
 
-def _require_majority_without(leaving: Member, membership: Members, health: Health) -> None:
+def _require_quorum_after_removal(leaving: Member, membership: Members, health: Health) -> None:
     """Reject a removal that would leave too few reachable voters to commit anything."""
     remaining_voters = [
         voter for voter in membership.nodes if voter.has_vote and voter.node_id != leaving.node_id

@@ -5,7 +5,7 @@
     request --> wait for consistency --> choose the range --+--> small: one response
                                                             +--> large: stream it from disk
 
-A small read that waits for nothing takes the same steps without a task: see `read_without_task`.
+A small read that waits for nothing takes the same steps without a task: see `read_fast_path`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from replog.http.problems import (
     raise_if_trimmed,
     translate_read_error,
 )
-from replog.http.responses import NO_STORE, CompleteResponse, send_response
+from replog.http.responses import NO_STORE_HEADER, CompleteResponse, send_response
 from replog.http.routes.read_request import (
     WILDCARD_ETAG,
     ReadHeaders,
@@ -65,7 +65,7 @@ That takes 0.1 ms, about as long as handing them to a thread.
 GZIP_LEVEL: Final = 1
 """The fastest gzip level. On short messages, level 6 is six times slower and only 25% smaller."""
 
-CONCURRENT_FIRST_CHUNKS_MAX: Final = 2
+CONCURRENT_INITIAL_DISK_READS_MAX: Final = 2
 """The number of reads that may fetch their first chunk from disk at once.
 
 A burst of reads would otherwise delay appends, and the first chunks of a thousand reads would need
@@ -187,10 +187,10 @@ class ReadRoutes:
         self._node = node
         self._wait_until_visible = wait_until_visible
         self._wait_for_topic = wait_for_topic
-        self._first_chunk_slots = asyncio.Semaphore(CONCURRENT_FIRST_CHUNKS_MAX)
+        self._first_chunk_slots = asyncio.Semaphore(CONCURRENT_INITIAL_DISK_READS_MAX)
         self._streamed_responses = 0
 
-    def read_without_task(self, head: RequestHead) -> CompleteResponse | None:
+    def read_fast_path(self, head: RequestHead) -> CompleteResponse | None:
         """Return the response to a GET from memory, or None if it must wait or read from disk."""
         try:
             request, read_headers = (
@@ -200,7 +200,7 @@ class ReadRoutes:
             point = self._node.read_point_now() if request.can_skip_waiting else None
             if point is None:
                 return None
-            first = self._first_id_without_since(request, point.committed_id)
+            first = self._first_id_ignoring_time(request, point.committed_id)
             id_range, headers = self._select_range(
                 request, read_headers.format, point, first, point.committed_id
             )
@@ -225,7 +225,7 @@ class ReadRoutes:
             return
         if request.wait_s is not None:
             await self._wait_until_visible(request.first or self._node.first_id, request.wait_s)
-        point = await self._wait_for_read_point(request.consistency)
+        point = await self._wait_for_consistency(request.consistency)
         last = await self._resolve_last_id(request, point.committed_id)
         first = await self._resolve_first_id(request, last)
         id_range, headers = self._select_range(request, read_headers.format, point, first, last)
@@ -260,7 +260,7 @@ class ReadRoutes:
                 await self._wait_for_topic(
                     topic, request.first or self._node.first_id, request.wait_s
                 )
-            point = await self._wait_for_read_point(request.consistency)
+            point = await self._wait_for_consistency(request.consistency)
             committed = await self._resolve_last_id(request, point.committed_id)
             first = await self._resolve_first_id(replace(request, last=None), committed)
             # Clients send last=0 to learn where the log ends. That must not wait for the index.
@@ -304,7 +304,7 @@ class ReadRoutes:
             return _MatchRange(first, last, None)
         return _MatchRange(first, *await topics.page_bounds(topic, first, last, request.limit))
 
-    async def _wait_for_read_point(self, consistency: ReadRequirements) -> ReadPoint:
+    async def _wait_for_consistency(self, consistency: ReadRequirements) -> ReadPoint:
         """Wait until the read's consistency requirements are met, and return its read point.
 
         Raises:
@@ -355,13 +355,13 @@ class ReadRoutes:
 
     async def _resolve_first_id(self, request: ReadRequest, committed: EntryId) -> EntryId:
         if request.since_ms is None:
-            return self._first_id_without_since(request, committed)
+            return self._first_id_ignoring_time(request, committed)
         try:
             return await self._node.first_id_since(request.since_ms)
         except StorageError as error:
             raise translate_read_error(error) from error
 
-    def _first_id_without_since(self, request: ReadRequest, committed: EntryId) -> EntryId:
+    def _first_id_ignoring_time(self, request: ReadRequest, committed: EntryId) -> EntryId:
         first_id = self._node.first_id
         if request.first is not None and not request.is_single_entry:
             return resolve_start_id(request.first, self._node)
@@ -470,7 +470,7 @@ class ReadRoutes:
         """
         is_any = read_headers.if_none_match == WILDCARD_ETAG
         if not id_range.is_immutable:
-            headers.append(NO_STORE)
+            headers.append(NO_STORE_HEADER)
             return is_any
         tag = self._etag(id_range, hash_, is_gzip=is_gzip)
         is_match = is_any or tag in read_headers.if_none_match

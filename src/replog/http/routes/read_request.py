@@ -126,7 +126,7 @@ _MAX_LAG_PARAMETER = integer_parameter(
     "Bounds staleness: this node must have been caught up with the master within this many "
     "milliseconds.",
 )
-_LEVEL_PARAMETER = enum_parameter(
+_CONSISTENCY_LEVEL_PARAMETER = enum_parameter(
     "level",
     "The read consistency level. `committed` returns what this node knows to be committed. "
     "`master` confirms with the master first, which makes the read linearizable.",
@@ -168,7 +168,7 @@ _AUTHOR_PARAMETER = _search_parameter(
 _CONTAINS_PARAMETER = _search_parameter(
     "contains", "Return only the entries whose message contains this literal text."
 )
-_CASE_PARAMETER = enum_parameter(
+_IGNORE_CASE_PARAMETER = enum_parameter(
     "case",
     "Set this to `ignore` to make `contains` case-insensitive.",
     ("match", "ignore"),
@@ -218,7 +218,7 @@ _TIMEOUT_PARAMETER = seconds_parameter(
 _CONSISTENCY_PARAMETERS = (
     _MIN_ID_PARAMETER,
     _MAX_LAG_PARAMETER,
-    _LEVEL_PARAMETER,
+    _CONSISTENCY_LEVEL_PARAMETER,
     _TIMEOUT_PARAMETER,
 )
 _CONSISTENCY_PARAMETER_NAMES = frozenset(parameter.name for parameter in _CONSISTENCY_PARAMETERS)
@@ -232,7 +232,7 @@ PARAMETERS = Parameters(
     TOPIC_FILTER_PARAMETER,
     _AUTHOR_PARAMETER,
     _CONTAINS_PARAMETER,
-    _CASE_PARAMETER,
+    _IGNORE_CASE_PARAMETER,
     METADATA_PARAMETER,
     *_CONSISTENCY_PARAMETERS,
 )
@@ -246,7 +246,7 @@ _NEXT_LINK_PARAMETERS = tuple(
         TOPIC_FILTER_PARAMETER,
         _AUTHOR_PARAMETER,
         _CONTAINS_PARAMETER,
-        _CASE_PARAMETER,
+        _IGNORE_CASE_PARAMETER,
         METADATA_PARAMETER,
         *_CONSISTENCY_PARAMETERS,
     )
@@ -388,7 +388,7 @@ def parse_read(query: bytes) -> ReadRequest:
     search = SearchFilter(
         _AUTHOR_PARAMETER(params),
         _CONTAINS_PARAMETER(params),
-        ignores_case=_CASE_PARAMETER(params) == "ignore",
+        ignores_case=_IGNORE_CASE_PARAMETER(params) == "ignore",
     )
     topic, metadata_fields = resolve_filter_and_fields(
         TOPIC_FILTER_PARAMETER(params), METADATA_PARAMETER(params)
@@ -418,7 +418,7 @@ def _parse_consistency(params: Mapping[str, str]) -> ReadRequirements:
         _MAX_LAG_PARAMETER(params),
         _TIMEOUT_PARAMETER(params),
     )
-    is_linearizable = _LEVEL_PARAMETER(params) == "master"
+    is_linearizable = _CONSISTENCY_LEVEL_PARAMETER(params) == "master"
     if min_id is None and max_lag_ms is None and not is_linearizable:
         return NO_READ_REQUIREMENTS
     return ReadRequirements(

@@ -35,7 +35,7 @@ from replog.http.problems import (
     raise_if_trimmed,
     translate_read_error,
 )
-from replog.http.responses import NO_STORE, json_response
+from replog.http.responses import NO_STORE_HEADER, json_response
 from replog.http.server.parser import Headers
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
@@ -118,7 +118,7 @@ def segments_router(node: Node) -> APIRouter:
             (b"content-type", b"application/x-ndjson"),
             (b"content-length", b"%d" % (stop - start)),
             (b"accept-ranges", b"bytes"),
-            NO_STORE,
+            NO_STORE_HEADER,
         ]
         is_partial = stop - start < size
         if is_partial:

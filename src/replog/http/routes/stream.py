@@ -31,9 +31,14 @@ from replog.http.api_schema import (
     integer_parameter,
 )
 from replog.http.body import discard_body
-from replog.http.cursors import CURSOR_LOG_KEY
+from replog.http.cursors import CURSOR_LOG_ID_SCOPE_KEY
 from replog.http.problems import HttpError, http_error
-from replog.http.responses import CONNECTION_CLOSE, NO_STORE, SHARED_BODY_KEY, send_response
+from replog.http.responses import (
+    CONNECTION_CLOSE,
+    NO_STORE_HEADER,
+    SHARED_BODY_ASGI_KEY,
+    send_response,
+)
 from replog.http.routes.read import resolve_start_id
 from replog.http.routes.read_request import (
     METADATA_PARAMETER,
@@ -100,16 +105,16 @@ CACHED_READS_MAX: Final = 4
 WAKE_GROUP_SIZE: Final = 16
 """The number of subscribers woken at once. One group blocks the event loop for under 0.5 ms."""
 
-PAUSE_FACTOR: Final = 6.0
+WAKE_PAUSE_TO_WORK_RATIO: Final = 6.0
 """While appends are pending, waking pauses after each group for this many times its run time."""
 
-GROUP_PAUSE_S_MAX: Final = 0.003
+WAKE_GROUP_PAUSE_S_MAX: Final = 0.003
 """The longest pause after waking a group. It limits waking 2,000 subscribers to half a second."""
 
-ROUND_PAUSE_S_MAX: Final = 0.1
+WAKE_ROUND_PAUSE_S_MAX: Final = 0.1
 """The longest pause after waking all subscribers, which applies when no append is pending."""
 
-GROUP_READ_WAIT_S: Final = 0.005
+SHARED_READ_WAIT_S: Final = 0.005
 """How long to wait for a read that one group of subscribers started, before waking the next.
 
 Otherwise the following groups would queue up behind that read, and then all run at once.
@@ -285,8 +290,8 @@ class Subscribers:
         deadline = clock() + seconds
         with self.router.watch(topic) as watch:
             while not self._node.stopping.is_set():
-                if first < watch.complete_from:
-                    last_unrouted_id = EntryId(watch.complete_from - 1)
+                if first < watch.tracked_from_id:
+                    last_unrouted_id = EntryId(watch.tracked_from_id - 1)
                     if await self._node.topics.ids(topic, first, last_unrouted_id, count=1):
                         return
                     first = EntryId(last_unrouted_id + 1)
@@ -302,33 +307,33 @@ class Subscribers:
             return
         loop = asyncio.get_running_loop()
         if self._stop_task is None:
-            self._stop_task = loop.create_task(self._wake_at_stop())
+            self._stop_task = loop.create_task(self._wake_all_on_shutdown())
         waiter = loop.create_future()
         if not self._waiting:
-            self._node.commit_watcher.subscribe(self._begin_rounds)
+            self._node.commit_watcher.subscribe(self._start_waking)
         self._waiting[waiter] = id
         timer = loop.call_later(seconds, wake, waiter)
         if id <= self._node.commit_watcher.visible_id:
-            self._begin_rounds()
+            self._start_waking()
         try:
             await waiter
         finally:
             timer.cancel()
             del self._waiting[waiter]
             if not self._waiting:
-                self._node.commit_watcher.unsubscribe(self._begin_rounds)
+                self._node.commit_watcher.unsubscribe(self._start_waking)
 
-    async def _wake_at_stop(self) -> None:
+    async def _wake_all_on_shutdown(self) -> None:
         """Wake all subscribers at once on shutdown, because the server waits only 0.3 s."""
         await self._node.stopping.wait()
         for waiter in self._waiting:
             wake(waiter)
 
-    def _begin_rounds(self) -> None:
+    def _start_waking(self) -> None:
         if self._rounds_task is None:
-            self._rounds_task = asyncio.get_running_loop().create_task(self._wake_in_rounds())
+            self._rounds_task = asyncio.get_running_loop().create_task(self._wake_until_caught_up())
 
-    async def _wake_in_rounds(self) -> None:
+    async def _wake_until_caught_up(self) -> None:
         """Keep waking subscribers until none of them has a visible entry left to receive."""
         while True:
             self.shown_id = self._node.commit_watcher.visible_id
@@ -355,14 +360,16 @@ class Subscribers:
             if start + WAKE_GROUP_SIZE < len(due):
                 await self._wait_for_latest_read()
             if self._node.has_waiting_appends:
-                await asyncio.sleep(min(GROUP_PAUSE_S_MAX, PAUSE_FACTOR * elapsed_s))
+                await asyncio.sleep(
+                    min(WAKE_GROUP_PAUSE_S_MAX, WAKE_PAUSE_TO_WORK_RATIO * elapsed_s)
+                )
             else:
                 pause_owed_s += elapsed_s
-        await asyncio.sleep(min(ROUND_PAUSE_S_MAX, pause_owed_s))
+        await asyncio.sleep(min(WAKE_ROUND_PAUSE_S_MAX, pause_owed_s))
 
     async def _wait_for_latest_read(self) -> None:
         if self._latest_read is not None:
-            await asyncio.wait([self._latest_read], timeout=GROUP_READ_WAIT_S)
+            await asyncio.wait([self._latest_read], timeout=SHARED_READ_WAIT_S)
 
     async def read_chunk(
         self,
@@ -401,7 +408,7 @@ class Subscribers:
     ) -> SharedChunk:
         topic, topics = selection.topic, self._node.topics
         if topic is None:
-            lines = await self._read_plain(first, last)
+            lines = await self._read_unfiltered(first, last)
         elif ids is not None:
             async with self._disk_read_lock:
                 lines, _ = await topics.lines(topic, ids, selection.metadata_fields)
@@ -409,10 +416,10 @@ class Subscribers:
             chunks = topics.entries(topic, first, last, selection.metadata_fields)
             async with self._disk_read_lock, aclosing(chunks):
                 lines = await anext(chunks, b"")
-        lines = self._limit_to_share(lines)
+        lines = self._truncate_to_send_budget(lines)
         return SharedChunk(lines, EntryId((last_entry_id(lines) if lines else last) + 1))
 
-    async def _read_plain(self, first: EntryId, last: EntryId) -> bytes:
+    async def _read_unfiltered(self, first: EntryId, last: EntryId) -> bytes:
         page = self._node.try_read_page(first, last)
         if page is not None:
             lines = page.lines
@@ -425,7 +432,7 @@ class Subscribers:
             raise DamagedLogError(f"reading entry {first} returned no data")
         return lines
 
-    def _limit_to_share(self, lines: bytes) -> bytes:
+    def _truncate_to_send_budget(self, lines: bytes) -> bytes:
         """Truncate `lines` to one subscriber's share of the send budget, but at least one line."""
         share = IN_FLIGHT_BYTES_MAX // max(1, self.count)
         if len(lines) <= share:
@@ -457,8 +464,8 @@ class StreamRoutes:
         )
         accept = b",".join(value for name, value in scope["headers"] if name == b"accept")
         stream_format = _negotiate_format(accept)
-        if stream_format is StreamFormat.EVENTS and CURSOR_LOG_KEY in scope:
-            send = _with_cursors(send, scope[CURSOR_LOG_KEY])
+        if stream_format is StreamFormat.EVENTS and CURSOR_LOG_ID_SCOPE_KEY in scope:
+            send = _with_cursors(send, scope[CURSOR_LOG_ID_SCOPE_KEY])
         first, last_event_id = (
             _FROM_PARAMETER(params),
             _LAST_EVENT_ID.parse_header(scope["headers"]),
@@ -472,7 +479,7 @@ class StreamRoutes:
         first = resolve_start_id(EntryId(first), self._node)
         headers = [
             (b"content-type", stream_format.value.encode()),
-            NO_STORE,
+            NO_STORE_HEADER,
             (b"vary", b"accept"),
             (b"x-accel-buffering", b"no"),  # Disables buffering in nginx.
             (b"log-committed", b"%d" % self._node.commit_watcher.visible_id),
@@ -484,7 +491,7 @@ class StreamRoutes:
         try:
             with self.subscribers.occupy_slot():
                 start = {"type": "http.response.start", "status": 200, "headers": headers}
-                await send({**start, SHARED_BODY_KEY: True})
+                await send({**start, SHARED_BODY_ASGI_KEY: True})
                 await self._send_entries(EntryId(first), stream_format, send, selection)
         except HttpError as error:
             if StreamFormat.EVENTS.value.encode() not in accept:
@@ -503,7 +510,7 @@ class StreamRoutes:
         """Send entries from `next_id` on until the node ends the stream, then send the reason."""
         reason = StreamEndReason.STOPPING
         if selection.topic is None or selection.topic == MATCH_ALL_FILTER:
-            chunks = self._log_chunks(next_id, stream_format, selection)
+            chunks = self._unfiltered_chunks(next_id, stream_format, selection)
         else:
             chunks = self._topic_chunks(next_id, stream_format, selection, selection.topic)
         try:
@@ -546,7 +553,7 @@ class StreamRoutes:
             async with asyncio.timeout(FINAL_EVENT_TIMEOUT_S):
                 await send({"type": "http.response.body", "body": final_chunk})
 
-    async def _log_chunks(
+    async def _unfiltered_chunks(
         self, next_id: EntryId, stream_format: StreamFormat, selection: StreamSelection
     ) -> _StreamChunks:
         """Yield the entries from `next_id` on as they become visible, each time with the next id.
@@ -589,7 +596,7 @@ class StreamRoutes:
         subscribers, routed_id = self.subscribers, self.subscribers.router.routed_id
         if self._node.commit_watcher.visible_id < routed_id:  # Corruption is hiding entries.
             await subscribers.wait(routed_id, wait_s)
-        elif first < watch.complete_from:
+        elif first < watch.tracked_from_id:
             try:
                 return await subscribers.read_chunk(first, selection, last=routed_id)
             except TopicsNotReadyError:  # The index is being built.

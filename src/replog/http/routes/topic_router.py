@@ -36,10 +36,10 @@ def wake(waiter: asyncio.Future[None]) -> None:
 class TopicWatch:
     """The ids of recent entries that match one topic filter, shared by that filter's subscribers.
 
-    Invariant: `ids` holds every matching id from `complete_from` to the router's `routed_id`.
+    Invariant: `ids` holds every matching id from `tracked_from_id` to the router's `routed_id`.
     """
 
-    complete_from: EntryId
+    tracked_from_id: EntryId
     ids: list[EntryId] = field(default_factory=list)
     waiters: set[asyncio.Future[None]] = field(default_factory=set)
     subscriber_count: int = 0
@@ -50,7 +50,7 @@ class TopicWatch:
     def add(self, ids: list[EntryId]) -> None:
         self.ids += sorted(ids)
         if len(self.ids) > RECENT_IDS_MAX:
-            self.complete_from = EntryId(self.ids[-RECENT_IDS_MAX - 1] + 1)
+            self.tracked_from_id = EntryId(self.ids[-RECENT_IDS_MAX - 1] + 1)
             del self.ids[:-RECENT_IDS_MAX]
 
     async def wait(self, seconds: float) -> None:
@@ -127,7 +127,7 @@ class TopicRouter:
                     self._has_logged_failure = True
                 changed = [*self._watches.values()]
                 for watch in changed:
-                    watch.complete_from, watch.ids = EntryId(last + 1), []
+                    watch.tracked_from_id, watch.ids = EntryId(last + 1), []
             self.routed_id = last
             await self._wake_in_groups([waiter for watch in changed for waiter in watch.waiters])
         for watch in self._watches.values():

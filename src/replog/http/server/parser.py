@@ -30,7 +30,7 @@ HEAD_TERMINATOR: Final = b"\r\n\r\n"
 ASTERISK_TARGET: Final = "*"
 """The target of `OPTIONS *`, which refers to the server as a whole (RFC 9112, section 3.2.4)."""
 
-_HOST: Final = re.compile(
+_HOST_PATTERN: Final = re.compile(
     rb"(?:\[[0-9A-Fa-f:.]+\]|(?:[\w.~!$&'()*+,;=-]|%[0-9A-Fa-f]{2})*)(?::[0-9]*)?", re.ASCII
 )
 """A Host header (RFC 3986, sections 3.2.2 and 3.2.3). An empty value is valid."""
@@ -179,7 +179,7 @@ def _check_host(headers: Headers, fields: Mapping[bytes, bytes], version: str) -
     if host is None:
         if version == "1.1":
             raise _bad_request_error("The header Host is missing.")
-    elif _HOST.fullmatch(host) is None:
+    elif _HOST_PATTERN.fullmatch(host) is None:
         raise _bad_request_error("The header Host is not a valid host or host:port.")
     elif len(fields) < len(headers) and [name for name, _ in headers].count(b"host") > 1:
         raise _bad_request_error("The header Host is given twice.")
@@ -214,7 +214,7 @@ LINE_BYTES_MAX: Final = 4096
 CHUNKS_PER_CALL_MAX: Final = 500
 """Chunks decoded per call, in about 0.5 ms. One socket read can contain 50,000 tiny chunks."""
 
-FRAMING_FACTOR: Final = 3
+CHUNK_OVERHEAD_RATIO_MAX: Final = 3
 """The bytes of chunk framing and trailers allowed per byte of body. Two-byte chunks need 2.5."""
 
 _CHUNK_SIZE_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:[ \t]*;[^\r\n\0]*)?")
@@ -296,7 +296,7 @@ class ChunkedDecoder:
                 raise http_error("bad-request", "A trailer contains a bare CR or LF.")
         else:
             self._state = _ChunkState.DONE
-        if self._framing_bytes > HEAD_BYTES_MAX + FRAMING_FACTOR * self._size:
+        if self._framing_bytes > HEAD_BYTES_MAX + CHUNK_OVERHEAD_RATIO_MAX * self._size:
             raise http_error(
                 "bad-request",
                 "The chunked body is nearly all framing, with very little data; use larger chunks.",
