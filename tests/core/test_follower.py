@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.events import LinkId, RequestId
-from replog.core.handshake import LOGGED_LINES_MAX
+from replog.core.handshake import REMEMBERED_LOG_MESSAGES_MAX
 from replog.core.messages import (
     Acknowledgement,
     Batches,
@@ -207,7 +207,7 @@ def test_truncation_finishes_before_the_next_report() -> None:
     follower.receive(WELCOME)
     assert follower.receive(Truncate(LOG[0].head)) == [do.TruncateLog(LOG[0].head)]
     assert sent(follower.step(ev.LogTruncated(LOG[0].head))) == [
-        LogReport(LOG[0].head, EntryId(0), number=1)
+        LogReport(LOG[0].head, EntryId(0), sequence_number=1)
     ]
 
 
@@ -610,10 +610,10 @@ def test_follower_records_that_it_is_stopping(end: ev.Event) -> None:
 
 def test_remembered_log_lines_are_bounded_when_errors_keep_changing() -> None:
     follower = streaming()
-    for number in range(2 * LOGGED_LINES_MAX):
+    for number in range(2 * REMEMBERED_LOG_MESSAGES_MAX):
         effects = follower.receive(Refusal(RefusalKind.OTHER_LOG, f"reason {number}"))
         assert log_lines(effects) == [f"the master refused this node: reason {number}"]
-    assert len(follower.core._handshake._logged_lines) <= LOGGED_LINES_MAX
+    assert len(follower.core._handshake._logged_lines) <= REMEMBERED_LOG_MESSAGES_MAX
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from replog.core import effects as do
 from replog.core import events as ev
-from replog.core.effects import InDoubtReason, Pending, RefusalReason, Refused, Stored
+from replog.core.effects import AppendPending, InDoubtReason, RefusalReason, Refused, Stored
 from replog.core.events import LinkId, RequestId
 from replog.core.messages import (
     Acknowledgement,
@@ -110,7 +110,7 @@ def test_a_secondary_counts_on_its_present_link_only() -> None:
     late = world.append("y", w=2, timeout=0)
     world.cut(2)
     world.settle()
-    assert world.outcome(late) == Pending(EntryId(2), EntryId(2), 2, ("http://m",))
+    assert world.outcome(late) == AppendPending(EntryId(2), EntryId(2), 2, ("http://m",))
 
 
 def test_the_head_of_an_acknowledgement_is_compared_before_it_counts() -> None:
@@ -192,7 +192,7 @@ def test_zero_timeout_returns_pending_once_the_entry_is_durable() -> None:
     world.tick()
     assert world.outcome(request) is None, "the entry is not durable yet"
     world.settle()
-    assert world.outcome(request) == Pending(EntryId(1), EntryId(1), 3, ("http://m",))
+    assert world.outcome(request) == AppendPending(EntryId(1), EntryId(1), 3, ("http://m",))
 
 
 def test_timeout_lists_the_nodes_that_hold_the_entry() -> None:
@@ -203,7 +203,9 @@ def test_timeout_lists_the_nodes_that_hold_the_entry() -> None:
     world.tick(100)
     assert world.outcome(request) is None, "the deadline includes one extra tick"
     world.tick(1)
-    assert world.outcome(request) == Pending(EntryId(1), EntryId(1), 3, ("http://m", "http://s1"))
+    assert world.outcome(request) == AppendPending(
+        EntryId(1), EntryId(1), 3, ("http://m", "http://s1")
+    )
 
 
 @pytest.mark.parametrize("stage", [0, 1, 2])
@@ -232,12 +234,12 @@ def test_stop_gives_each_waiting_append_its_true_outcome() -> None:
     queued = world.append("queued")
     world.step(0, ev.StopRequested())
     held = ("http://m", "http://s2")
-    assert world.outcome(waiting) == Pending(EntryId(1), EntryId(1), 3, held)
+    assert world.outcome(waiting) == AppendPending(EntryId(1), EntryId(1), 3, held)
     assert refusal(world.outcome(queued)) is RefusalReason.STOPPING
     assert world.outcome(running) is None
     world.act(Action("disk", 0))
     world.act(Action("disk", 0))
-    assert world.outcome(running) == Pending(EntryId(2), EntryId(2), 3, ("http://m",))
+    assert world.outcome(running) == AppendPending(EntryId(2), EntryId(2), 3, ("http://m",))
     assert refusal(world.outcome(world.append("late"))) is RefusalReason.STOPPING
 
 
@@ -247,7 +249,7 @@ def test_failed_fdatasync_reports_in_doubt_and_stores_nothing_more() -> None:
     queued = world.append("y", w=1)
     world.step(0, ev.PersistFailed("EIO"))
     outcome = world.outcome(running)
-    assert outcome == Pending(
+    assert outcome == AppendPending(
         EntryId(1), EntryId(1), 1, (), in_doubt_reason=InDoubtReason.DISK_FAILED
     )
     assert refusal(world.outcome(queued)) is RefusalReason.STOPPING
@@ -352,7 +354,7 @@ def link_of(world: World, index: int = 0) -> LinkId:
         ev.HeadsFound(GONE, (GENESIS,), (True,)),
         ev.LinkClosed(GONE, "gone"),
         ev.KeysLoaded((), generation=99),
-        ev.KeysConfirmed(ev.RequestId(1), None, has_same_messages=False, generation=99),
+        ev.DuplicateKeysChecked(ev.RequestId(1), None, has_same_messages=False, generation=99),
     ],
 )
 def test_leader_ignores_messages_from_a_closed_link(event: ev.Event) -> None:
@@ -430,7 +432,7 @@ def test_probe_answer_for_a_matched_log_is_ignored() -> None:
 def test_another_format_is_refused_and_shown_until_the_next_link() -> None:
     world = serving_world()
     world.cut(2)
-    effects = deliver_first_message(world, 1, replace(hello("s2", epoch=1), format=2))
+    effects = deliver_first_message(world, 1, replace(hello("s2", epoch=1), format_version=2))
     [answer] = sent(effects)
     assert isinstance(answer, Refusal)
     assert answer.kind is RefusalKind.FORMAT

@@ -11,7 +11,7 @@ from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.events import LinkId
-from replog.core.failure_detector import Health
+from replog.core.failure_detector import PeerHealth
 from replog.core.messages import (
     Acknowledgement,
     Heartbeat,
@@ -20,7 +20,12 @@ from replog.core.messages import (
     RefusalKind,
     StreamStart,
 )
-from replog.core.progress import FRAME_BYTES_MIN, WINDOW_BYTES, WINDOW_BYTES_MAX, LinkState
+from replog.core.progress import (
+    FRAME_BYTES_MIN,
+    SEND_WINDOW_BYTES_DEFAULT,
+    SEND_WINDOW_BYTES_MAX,
+    LinkState,
+)
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, Tick
 from tests.core.harness.disk import Batch, chain
 from tests.core.harness.lone_follower import is_closed, log_lines, sent
@@ -112,7 +117,7 @@ def test_silent_new_link_times_out_even_if_the_follower_was_already_unhealthy() 
     world.begin()
     world.master.step(ev.Ticked(Tick(world.master.state.now + 600)))
     (peer,) = world.master.replicas.peers
-    assert peer.health.state is Health.UNHEALTHY
+    assert peer.health.state is PeerHealth.UNHEALTHY
     world.master.step(ev.LinkOpened(LinkId(7), peer.index))
     world.master.step(ev.Ticked(Tick(world.master.state.now + 499)))
     assert peer.link == LinkId(7), "a new link gets the full timeout"
@@ -212,7 +217,7 @@ def test_a_full_window_waits_for_an_acknowledgement(rest: int) -> None:
     (link,) = world.wires
     first = world.nodes[0].disk.log[0].head
     world.nodes[0].reading.clear()
-    full = ev.BatchesSent(link, first, WINDOW_BYTES - rest, EntryId(0), GENESIS)
+    full = ev.BatchesSent(link, first, SEND_WINDOW_BYTES_DEFAULT - rest, EntryId(0), GENESIS)
     assert not any(isinstance(effect, do.SendBatches) for effect in world.master.step(full))
     effects = world.master.step(ev.Received(link, Acknowledgement(first)))
     (send,) = [effect for effect in effects if isinstance(effect, do.SendBatches)]
@@ -232,7 +237,7 @@ def test_a_window_grows_with_the_delay_of_its_secondary(delay_s: float) -> None:
         world.act(Action("disk", 0))
     first = world.nodes[0].disk.log[0].head
     world.nodes[0].reading.clear()
-    window = min(int(WINDOW_BYTES * (1 + 2 * delay_s)), WINDOW_BYTES_MAX)
+    window = min(int(SEND_WINDOW_BYTES_DEFAULT * (1 + 2 * delay_s)), SEND_WINDOW_BYTES_MAX)
     for size, is_room in ((window - FRAME_BYTES_MIN, True), (window - FRAME_BYTES_MIN + 1, False)):
         there = pickle.loads(pickle.dumps(world))
         effects = there.master.step(ev.BatchesSent(link, first, size, EntryId(0), GENESIS))

@@ -13,7 +13,12 @@ from replog.core.append.acks import AckWaiters
 from replog.core.append.batcher import BATCH_BYTES_TARGET, Batcher, encoded_size
 from replog.core.append.request import Append
 from replog.core.events import AppendRequested, RequestId
-from replog.core.failure_detector import SUSPECTED_AFTER, UNHEALTHY_AFTER, FailureDetector, Health
+from replog.core.failure_detector import (
+    SUSPECTED_AFTER,
+    UNHEALTHY_AFTER,
+    FailureDetector,
+    PeerHealth,
+)
 from replog.core.messages import ProbeResponse
 from replog.core.progress import ACK_HISTORY_MAX, MatchSearch, new_peer
 from replog.core.types import GENESIS, EntryId, Epoch, Head, Tick, ticks
@@ -263,17 +268,17 @@ HEALTH_EVENTS = {
 }
 
 
-@pytest.mark.parametrize("before", list(Health))
+@pytest.mark.parametrize("before", list(PeerHealth))
 @pytest.mark.parametrize("health_event", HEALTH_EVENTS)
 def test_health_improves_only_on_contact_and_fails_only_on_silence(
-    before: Health, health_event: str
+    before: PeerHealth, health_event: str
 ) -> None:
     peer = FailureDetector(last_contact_at=Tick(0), state=before)
     has_changed = HEALTH_EVENTS[health_event](peer)
-    worst = {"contact": Health.HEALTHY, "silence": Health.UNHEALTHY}.get(
-        health_event, Health.SUSPECTED
+    worst = {"contact": PeerHealth.HEALTHY, "silence": PeerHealth.UNHEALTHY}.get(
+        health_event, PeerHealth.SUSPECTED
     )
-    order = list(Health)
+    order = list(PeerHealth)
     expected = worst if health_event == "contact" else max(before, worst, key=order.index)
     assert (peer.state, has_changed) == (expected, expected is not before)
 
@@ -289,21 +294,21 @@ def test_a_span_is_rounded_up_to_whole_ticks(seconds: float, expected: int) -> N
 @pytest.mark.parametrize(
     ("silent_s", "health"),
     [
-        (0.0, Health.HEALTHY),
-        (1.9, Health.HEALTHY),
-        (2.0, Health.SUSPECTED),
-        (4.9, Health.SUSPECTED),
-        (5.0, Health.UNHEALTHY),
+        (0.0, PeerHealth.HEALTHY),
+        (1.9, PeerHealth.HEALTHY),
+        (2.0, PeerHealth.SUSPECTED),
+        (4.9, PeerHealth.SUSPECTED),
+        (5.0, PeerHealth.UNHEALTHY),
     ],
 )
 def test_silence_is_measured_in_ticks_since_the_last_contact(
-    silent_s: float, health: Health
+    silent_s: float, health: PeerHealth
 ) -> None:
     peer = FailureDetector(last_contact_at=Tick(0))
     assert peer.record_contact(ticks(10.0))
     peer.tick(Tick(ticks(10.0) + ticks(silent_s)))
     assert peer.state is health
-    assert peer.record_link_loss() is (health is Health.HEALTHY)
+    assert peer.record_link_loss() is (health is PeerHealth.HEALTHY)
 
 
 # --- acknowledgement times ------------------------------------------------------------------------

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from replog.config import load_settings
-from replog.core.effects import Pending, RefusalReason, Refused, Stored
+from replog.core.effects import AppendPending, RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
 from replog.http.routes.health import health_fields
 from replog.http.routes.openapi import schemas
@@ -68,7 +68,7 @@ async def test_append_outcomes_are_the_same(start, tmp_path):
         assert await node.append(hello, concern=1, timeout_s=None) == Stored(
             EntryId(1), EntryId(1), 1, 3
         )
-        assert await node.append(hello, concern=None, timeout_s=0.0) == Pending(
+        assert await node.append(hello, concern=None, timeout_s=0.0) == AppendPending(
             EntryId(2), EntryId(2), 3, URLS[:1]
         )
         refused = await node.append(hello, concern=4, timeout_s=None)
@@ -99,7 +99,7 @@ async def test_stop_completes_waiting_appends_and_refuses_new_ones(start, tmp_pa
         assert not waiting.done()
         stop()
         assert node.stopping.is_set()
-        assert await waiting == Pending(EntryId(1), EntryId(1), 3, URLS[:1])
+        assert await waiting == AppendPending(EntryId(1), EntryId(1), 3, URLS[:1])
 
 
 @for_fake_and_real
@@ -176,7 +176,7 @@ async def test_keyed_append_is_stored_once_and_each_retry_waits_for_its_own_w(st
                 outcome = await node.append(messages, concern=1, timeout_s=None, keys=keys)
                 assert outcome == Stored(first, last, 1, 3, is_replayed)
             outcome = await node.append(messages, concern="all", timeout_s=0.0, keys=keys)
-            assert outcome == Pending(first, last, 3, URLS[:1], is_replayed=True)
+            assert outcome == AppendPending(first, last, 3, URLS[:1], is_replayed=True)
         assert (await node.read_point()).committed_id == 7
 
 

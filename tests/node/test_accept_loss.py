@@ -2,7 +2,7 @@
 
 import pytest
 
-from replog.core.errors import DiskFullError
+from replog.core.errors import OutOfSpaceError
 from replog.core.types import EntryId, Epoch, LogId, NodeId
 from replog.node.directory import open_directory
 from replog.node.status import Role
@@ -162,7 +162,7 @@ def test_lost_marks_stay_unsettled_after_a_failed_start(tmp_path):
     (tmp_path / "marks").unlink()
     disk = FaultyFilesystem()
     disk.refuses = ("node.json",)
-    with pytest.raises(DiskFullError):
+    with pytest.raises(OutOfSpaceError):
         open_directory(disk, str(tmp_path), role=Role.MASTER, take_over=False)
     directory = opened(tmp_path)
     assert directory.state.is_loss_unsettled

@@ -9,7 +9,7 @@ from replog.core.effects import (
     Persist,
     Repair,
     StoreEpoch,
-    StoreMembers,
+    StoreMemberUrls,
     StoreTailLoss,
     TruncateLog,
 )
@@ -219,7 +219,7 @@ async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
     "job",
     [
         StoreEpoch(Epoch(5), NodeId("m")),
-        StoreMembers(("http://a",)),
+        StoreMemberUrls(("http://a",)),
         StoreTailLoss(is_resolved=True),
     ],
 )
@@ -277,10 +277,10 @@ async def test_stop_abandons_a_truncation_that_waits_for_space(bench):
 async def test_appends_do_not_wait_for_a_state_update_on_a_full_disk(bench):
     bench.disk.refuses = ("node.json",)
     bench.writer.submit(StoreTailLoss(is_resolved=True))
-    bench.writer.submit(StoreMembers(("http://old",)))
+    bench.writer.submit(StoreMemberUrls(("http://old",)))
     bench.writer.submit(Persist(EntryId(4), (b'"4"',), Epoch(1), EntryId(3)))
     await until(lambda: any(isinstance(e, Persisted) for e in bench.events), "the append is stored")
-    bench.writer.submit(StoreMembers(("http://new",)))
+    bench.writer.submit(StoreMemberUrls(("http://new",)))
     await until(lambda: bench.disk.refused >= 3, "the state updates have failed")
     bench.disk.refuses = ()
     await until(

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from replog.core.effects import InDoubtReason, Pending
+from replog.core.effects import AppendPending, InDoubtReason
 from replog.core.types import EntryId, ticks
 from replog.node.host_monitor import HostMonitor
 from tests.support.faulty_disk import FaultyFilesystem
@@ -43,7 +43,9 @@ async def test_master_reports_a_hung_disk_serves_reads_and_recovers(nodes, call)
         waiting = asyncio.ensure_future(master.append("two", w=1, timeout_s=0.1))
         await wait_for_hang_report(master)
         assert await master.ids() == [1]
-        in_doubt = Pending(EntryId(2), EntryId(2), 1, (), in_doubt_reason=InDoubtReason.DISK_HANGS)
+        in_doubt = AppendPending(
+            EntryId(2), EntryId(2), 1, (), in_doubt_reason=InDoubtReason.DISK_HANGS
+        )
         assert await waiting == in_doubt
     finally:
         disk.hangs_at = ""
@@ -88,7 +90,9 @@ async def test_node_with_a_hung_disk_stops_and_answers_waiting_appends(nodes):
         waiting = asyncio.ensure_future(master.append("two", w=1))
         await until(lambda: disk.is_hanging, "the append is in progress")
         master.node.request_stop()
-        in_doubt = Pending(EntryId(2), EntryId(2), 1, (), in_doubt_reason=InDoubtReason.DISK_HANGS)
+        in_doubt = AppendPending(
+            EntryId(2), EntryId(2), 1, (), in_doubt_reason=InDoubtReason.DISK_HANGS
+        )
         assert await asyncio.wait_for(waiting, 5) == in_doubt
         await asyncio.wait_for(nodes.stop("master"), 5)
     finally:

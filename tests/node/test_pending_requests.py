@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from replog.core.effects import AnswerRead, Pending, RefusalReason, Refused, Stored
+from replog.core.effects import AnswerRead, AppendPending, RefusalReason, Refused, Stored
 from replog.core.events import AppendRequested, AppendsRequested, ReadRequested, RequestAbandoned
 from replog.core.types import EntryId
 from replog.node.pending_requests import (
@@ -218,7 +218,7 @@ def test_appends_answered_together_produce_one_measurement():
             EntryId(1), concern=None, timeout_s=None, on_outcome=lambda _: None
         )
         refused = Refused(RefusalReason.DISK_FULL, "planted by the test")
-        outcomes = (STORED, refused, Pending(EntryId(1), EntryId(1), 3, ()), STORED, STORED)
+        outcomes = (STORED, refused, AppendPending(EntryId(1), EntryId(1), 3, ()), STORED, STORED)
         for request, outcome in zip((*requests, receipt), outcomes, strict=True):
             clients.answer_append(request, outcome)
         await asyncio.sleep(0)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from replog.core.effects import Pending, RefusalReason, Refused, Stored
+from replog.core.effects import AppendPending, RefusalReason, Refused, Stored
 from tests.simulator.payloads import COMMON_PAYLOADS
 from tests.simulator.reader import ParsedBatch
 from tests.simulator.requests import Append
@@ -142,14 +142,14 @@ class IdempotencyChecker:
 
     # --- responses ----------------------------------------------------------------------
 
-    def check_response(self, append: Append, outcome: Stored | Pending) -> None:
+    def check_response(self, append: Append, outcome: Stored | AppendPending) -> None:
         """Check that a keyed append is stored, with its keys, at the ids in its response."""
         first_id, last_id = outcome.first_id, outcome.last_id
         append.first_id = first_id
         if append.last_id != last_id:
             raise_violation("P6", f"{append} received {outcome}")
         if last_id > len(self.messages):
-            is_unknown = isinstance(outcome, Pending)  # the disk failed before the commit
+            is_unknown = isinstance(outcome, AppendPending)  # the disk failed before the commit
             if not is_unknown:
                 raise_violation("P6", f"{append} received {outcome}, which is not committed")
             return
@@ -212,7 +212,7 @@ class IdempotencyChecker:
         return is_known and len(first_ids) == 1 and self.holds(append, first_ids.pop())
 
     def check_condition_response(
-        self, append: Append, outcome: Stored | Pending | Refused, ends_at: int
+        self, append: Append, outcome: Stored | AppendPending | Refused, ends_at: int
     ) -> None:
         """Check the response to a conditional append. The durable log ends at `ends_at`."""
         expect = append.expect

@@ -16,7 +16,7 @@ from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
 
-from replog.core.effects import AppendOutcome, Pending, RefusalReason, Refused, Stored
+from replog.core.effects import AppendOutcome, AppendPending, RefusalReason, Refused, Stored
 from tests.simulator.disk import SimFilesystem
 from tests.simulator.freshness import FreshnessChecker
 from tests.simulator.idempotency import IdempotencyChecker
@@ -403,7 +403,9 @@ class Checker:
                 holders.add(name)
         return holders
 
-    def pending_answered(self, outcome: Pending, urls: dict[str, str], holders: set[str]) -> None:
+    def pending_answered(
+        self, outcome: AppendPending, urls: dict[str, str], holders: set[str]
+    ) -> None:
         """Check a pending response. `urls` maps the URLs in it to nodes."""
         for url in outcome.acks:
             if urls[url] not in holders:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
-from replog.core.effects import AppendOutcome, Pending, Refused
+from replog.core.effects import AppendOutcome, AppendPending, Refused
 from replog.core.write_concern import WriteConcern
 from tests.simulator.payloads import draw_payloads, unique_payloads
 from tests.simulator.requests import CONCERNS, Append, KeyedAppend
@@ -122,8 +122,8 @@ class KeyedAppends:
             world.count("replayed")
             if outcome.last_id in self.clients.adopted:
                 world.count("replayed from an adopted batch")
-            if isinstance(outcome, Pending):
-                world.count("replayed: Pending")
+            if isinstance(outcome, AppendPending):
+                world.count("replayed: AppendPending")
         elif append.keys and len(
             world.checker.keys.ids_of.get(_first_key(append), ())
         ) > _first_key_count(append):
@@ -148,7 +148,7 @@ def is_unconfirmed(keyed_append: KeyedAppend) -> bool:
     if not keyed_append.attempts:
         return True
     outcome = keyed_append.attempts[-1].outcome
-    return outcome is None or isinstance(outcome, Pending)
+    return outcome is None or isinstance(outcome, AppendPending)
 
 
 def draw_write_options(random: Random) -> tuple[WriteConcern | None, int | None]:

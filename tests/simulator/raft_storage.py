@@ -13,7 +13,7 @@ from random import Random
 
 from replog.core import effects, events
 from replog.core.config import RaftConfig, StoredState
-from replog.core.errors import DamagedLogError, ReplogError, TrimmedError
+from replog.core.errors import DamagedLogError, EntriesTrimmedError, ReplogError
 from replog.core.messages import Batches, Damage, FetchEnd, ProbeResponse
 from replog.core.raft import Raft
 from replog.core.types import GENESIS, EntryId, Epoch, Head, Incarnation, LogId, NodeId, Tick
@@ -138,7 +138,7 @@ class StoredNode(Node):
         self.disk.lost_end = False
         config = RaftConfig(
             incarnation=Incarnation(str(self.runs)),
-            fresh_log_id=LogId(f"log-{self.name}-{self.runs}"),
+            new_log_id=LogId(f"log-{self.name}-{self.runs}"),
             takes_over=takes_over,
             url=self.name,
             is_initial_leader=self.begins,
@@ -183,7 +183,7 @@ class StoredNode(Node):
         match effect:
             case effects.StoreCommitId(committed):
                 self.directory.log.store_commit_mark(committed)
-            case effects.StoreTailLoss() | effects.StoreMembers() | effects.Repair():
+            case effects.StoreTailLoss() | effects.StoreMemberUrls() | effects.Repair():
                 self.jobs.append(effect)
             case effects.VerifySentBatches():
                 self.read_jobs.append(effect)
@@ -225,14 +225,16 @@ class StoredNode(Node):
                 ]
             case effects.LoadKeys(first, last, number):
                 return [events.KeysLoaded(log.keys.between(first, last), number)]
-            case effects.ConfirmKeys(request, messages, keys, candidates, number, topics):
+            case effects.CheckDuplicateKeys(request, messages, keys, candidates, number, topics):
                 encoded = _as_json(messages)
                 found = log.keys.confirm(
                     keys=keys, messages=encoded, candidates=candidates, topics=topics
                 )
-                return [events.KeysConfirmed(request, *found, number)]
-            case effects.FindTopic(topic, last_id, number):
-                return [events.TopicFound(topic, last_id_of_topic(log, topic, last_id), number)]
+                return [events.DuplicateKeysChecked(request, *found, number)]
+            case effects.FindTopicLastId(topic, last_id, number):
+                return [
+                    events.TopicLastIdFound(topic, last_id_of_topic(log, topic, last_id), number)
+                ]
             case effects.VerifySentBatches():
                 self._verify(log)
                 return []
@@ -262,18 +264,20 @@ class StoredNode(Node):
 
     def _handle_read_error(self, effect: effects.Effect, error: DamagedLogError) -> list:
         match effect:
-            case effects.AnswerFetch(link, after) if isinstance(error, TrimmedError):
+            case effects.AnswerFetch(link, after) if isinstance(error, EntriesTrimmedError):
                 return [effects.Send(link, FetchEnd(after or GENESIS, is_found=False))]
             case effects.SendBatches(link, after, _, _, _, committed):
                 return [events.BatchesSent(link, after, 0, committed, after)]
             case effects.LoadKeys(_, _, number):
                 return [events.KeysLoaded(None, number)]
-            case effects.ConfirmKeys(request, _, _, _, number, _):
+            case effects.CheckDuplicateKeys(request, _, _, _, number, _):
                 return [
-                    events.KeysConfirmed(request, None, has_same_messages=False, generation=number)
+                    events.DuplicateKeysChecked(
+                        request, None, has_same_messages=False, generation=number
+                    )
                 ]
-            case effects.FindTopic(topic, _, number):
-                return [events.TopicFound(topic, None, number)]
+            case effects.FindTopicLastId(topic, _, number):
+                return [events.TopicLastIdFound(topic, None, number)]
         self.out.append(effects.CloseLink(effect.link, f"the log cannot be read: {error}"))
         return []
 
@@ -320,7 +324,7 @@ class StoredNode(Node):
             case effects.StoreLogId(log_id):
                 directory.update_state(log_id=LogId(log_id))
                 log.set_log_id(LogId(log_id))
-            case effects.StoreMembers(urls):
+            case effects.StoreMemberUrls(urls):
                 directory.update_state(members=urls)
             case effects.StoreTailLoss():
                 directory.store_tail_loss(job)

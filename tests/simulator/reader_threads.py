@@ -13,22 +13,22 @@ from typing import TYPE_CHECKING
 from replog.core.effects import (
     AnswerFetch,
     AnswerProbe,
-    ConfirmKeys,
+    CheckDuplicateKeys,
     FindHeads,
-    FindTopic,
+    FindTopicLastId,
     LoadKeys,
     SendBatches,
     VerifySentBatches,
 )
-from replog.core.errors import DamagedLogError, TrimmedError
+from replog.core.errors import DamagedLogError, EntriesTrimmedError
 from replog.core.events import (
     BatchesSent,
     DamageFound,
+    DuplicateKeysChecked,
     HeadsFound,
-    KeysConfirmed,
     KeysLoaded,
     LogStartChanged,
-    TopicFound,
+    TopicLastIdFound,
 )
 from replog.core.messages import Batches, Damage, FetchEnd, ProbeResponse
 from replog.core.types import GENESIS, EntryId
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
 ReadEffect = (
     FindHeads
     | LoadKeys
-    | ConfirmKeys
-    | FindTopic
+    | CheckDuplicateKeys
+    | FindTopicLastId
     | AnswerProbe
     | AnswerFetch
     | SendBatches
@@ -115,25 +115,25 @@ class SimReader:
                 case LoadKeys(first_id, last_id, number):
                     keys = self._log.keys.between(first_id, last_id)
                     self._node.deliver(KeysLoaded(keys, number))
-                case ConfirmKeys():
+                case CheckDuplicateKeys():
                     self._confirm_keys(effect)
-                case FindTopic(topic, last_id, number):
+                case FindTopicLastId(topic, last_id, number):
                     found = last_id_of_topic(self._log, topic, last_id)
-                    self._node.deliver(TopicFound(topic, found, number))
+                    self._node.deliver(TopicLastIdFound(topic, found, number))
                 case VerifySentBatches():
                     self._log.reverify(list(map(EntryId, range(1, self._log.head.last_id + 1))))
                     self.report_damage()
         except DamagedLogError as error:
             self.report_damage()
-            if isinstance(error, TrimmedError) and isinstance(effect, AnswerFetch):
+            if isinstance(error, EntriesTrimmedError) and isinstance(effect, AnswerFetch):
                 self._node.send(effect.link, FetchEnd(effect.after or GENESIS, is_found=False))
             elif isinstance(effect, LoadKeys):
                 self._node.deliver(KeysLoaded(None, effect.generation))
-            elif isinstance(effect, FindTopic):
-                self._node.deliver(TopicFound(effect.topic, None, effect.generation))
-            elif isinstance(effect, ConfirmKeys):
+            elif isinstance(effect, FindTopicLastId):
+                self._node.deliver(TopicLastIdFound(effect.topic, None, effect.generation))
+            elif isinstance(effect, CheckDuplicateKeys):
                 self._node.deliver(
-                    KeysConfirmed(
+                    DuplicateKeysChecked(
                         effect.request, None, has_same_messages=False, generation=effect.generation
                     )
                 )
@@ -145,14 +145,14 @@ class SimReader:
         self.report_damage()
         self._node.deliver(HeadsFound(effect.link, effect.heads, present))
 
-    def _confirm_keys(self, effect: ConfirmKeys) -> None:
+    def _confirm_keys(self, effect: CheckDuplicateKeys) -> None:
         found, is_same = self._log.keys.confirm(
             keys=effect.keys,
             messages=effect.messages,
             candidates=effect.candidates,
             topics=effect.topics,
         )
-        self._node.deliver(KeysConfirmed(effect.request, found, is_same, effect.generation))
+        self._node.deliver(DuplicateKeysChecked(effect.request, found, is_same, effect.generation))
 
     def report_damage(self) -> None:
         """Report newly found damage to the core (R13)."""
@@ -198,7 +198,7 @@ class SimReader:
             run = self._log.read_batches(
                 effect.after, through=effect.through, size_max=effect.size_max
             )
-        except TrimmedError as error:
+        except EntriesTrimmedError as error:
             self._node.close_link(effect.link, f"the log cannot be read: {error}")
             return
         except DamagedLogError:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from replog.core.effects import AnswerRead, AppendOutcome, Pending, Refused, Stored
+from replog.core.effects import AnswerRead, AppendOutcome, AppendPending, Refused, Stored
 from tests.simulator.freshness import FreshnessChecker
 from tests.simulator.idempotency import IdempotencyChecker
 from tests.simulator.invariants import SEGMENTS, Checker
@@ -24,10 +24,10 @@ from tests.simulator.violation import raise_violation
 class _LenientIdempotencyChecker(IdempotencyChecker):
     """A key checker that records requests but allows a key at any position."""
 
-    def check_response(self, append: Append, outcome: Stored | Pending) -> None: ...
+    def check_response(self, append: Append, outcome: Stored | AppendPending) -> None: ...
     def check_refusal(self, append: Append, outcome: Refused) -> None: ...
     def check_condition_response(
-        self, append: Append, outcome: Stored | Pending | Refused, ends_at: int
+        self, append: Append, outcome: Stored | AppendPending | Refused, ends_at: int
     ) -> None: ...
 
 
@@ -133,7 +133,7 @@ class SafetyChecker(Checker):
         self, receipt: Receipt, outcome: AppendOutcome, *, master: str, excused: set[str]
     ) -> None: ...
     def pending_answered(
-        self, outcome: Pending, urls: dict[str, str], holders: set[str]
+        self, outcome: AppendPending, urls: dict[str, str], holders: set[str]
     ) -> None: ...
     def check_identical_files(self, name: str, head: bytes) -> None: ...
 

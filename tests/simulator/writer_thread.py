@@ -19,13 +19,13 @@ from replog.core.effects import (
     Repair,
     StoreEpoch,
     StoreLogId,
-    StoreMembers,
+    StoreMemberUrls,
     StoreTailLoss,
     TruncateLog,
 )
 from replog.core.errors import (
     DamagedLogError,
-    DiskFullError,
+    OutOfSpaceError,
     ReplogError,
     StorageError,
     SyncFailedError,
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 
 Job = Generator[int, None, None]
 
-StoreEffect = StoreEpoch | StoreLogId | StoreMembers | StoreTailLoss
+StoreEffect = StoreEpoch | StoreLogId | StoreMemberUrls | StoreTailLoss
 DiskEffect = Persist | PersistBatches | StoreEffect | TruncateLog | Repair
 
 
@@ -118,7 +118,7 @@ class SimWriter:
         match effect:
             case Persist() | PersistBatches():
                 self.submit(self._do_persist(effect))
-            case StoreEpoch() | StoreLogId() | StoreMembers() | StoreTailLoss():
+            case StoreEpoch() | StoreLogId() | StoreMemberUrls() | StoreTailLoss():
                 self.submit(self._do_store(effect))
             case TruncateLog():
                 self.submit(self._do_truncate(effect))
@@ -129,19 +129,21 @@ class SimWriter:
         log = self._directory.log
         try:
             written = self._write(effect)
-        except DiskFullError as error:
+        except OutOfSpaceError as error:
             yield self._world.event_time()
             self._node.deliver(PersistRefused(str(error)))
             return
         except DamagedLogError as error:
             for damage in log.damage:
                 self._node.deliver(DamageFound(damage))
-            self._node.deliver(PersistRefused(str(error), is_full=False))
+            self._node.deliver(PersistRefused(str(error), is_disk_full=False))
             return
         except (BadBatch, SizeLimitError) as error:
             self._world.count("batches that do not fit the log")
             is_too_large = isinstance(error, SizeLimitError)
-            self._node.deliver(PersistRefused(str(error), is_full=False, is_too_large=is_too_large))
+            self._node.deliver(
+                PersistRefused(str(error), is_disk_full=False, is_too_large=is_too_large)
+            )
             self._node.close_links(str(error))
             return
         except (ReplogError, OSError) as error:
@@ -209,7 +211,7 @@ class SimWriter:
             case StoreLogId(log_id):
                 self._directory.update_state(log_id=LogId(log_id))
                 self._directory.log.set_log_id(LogId(log_id))
-            case StoreMembers(urls):
+            case StoreMemberUrls(urls):
                 self._directory.update_state(members=urls)
             case StoreTailLoss():
                 self._directory.store_tail_loss(effect)

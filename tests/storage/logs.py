@@ -51,7 +51,7 @@ def append(
     if epoch is None:
         epoch = max(1, log.head.epoch)
         if not texts and members is None:
-            number = 1 if log.members is None else log.members.number + 1
+            number = 1 if log.members is None else log.members.sequence_number + 1
             members = list_of_nodes(number, "n") if number <= epoch else None
             epoch += members is None
     batch = log.append(

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from replog.core.consumers import Consumer
+from replog.core.consumers import ConsumerState
 from replog.core.errors import StorageError
 from replog.core.types import EntryId
 from replog.storage import backup
@@ -195,7 +195,7 @@ def test_backup_keeps_existing_files_when_the_disk_is_full(log, disk):
 def test_restore_compares_the_consumers_only_for_batches_that_change_them(monkeypatch):
     source, log = new_log(segment_bytes_max=10**6)
     for number in range(50):
-        changes = {"mailer": Consumer(EntryId(number))} if number in {1, 30} else {}
+        changes = {"mailer": ConsumerState(EntryId(number))} if number in {1, 30} else {}
         log.append([b'"text"'], epoch=1, committed_id=0, time_ms=0, consumers=changes)
     log.close()
     encoded, encode_changes = [], backup.encode_changes
@@ -209,5 +209,5 @@ def test_restore_compares_the_consumers_only_for_batches_that_change_them(monkey
 
     restored.append_batches([*rewriter.batches()])
 
-    assert restored.consumers.all == {"mailer": Consumer(EntryId(30))}
+    assert restored.consumers.all == {"mailer": ConsumerState(EntryId(30))}
     assert len(encoded) == 3, "once for the segment header, and once for each change"

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from replog.core.consumers import Consumer, FailedAction
+from replog.core.consumers import ConsumerState, FailedEntryAction
 from replog.core.types import EntryId, LogId
 from replog.storage.backup import BackupRewriter, RestorePoint
 from replog.storage.consumers import StoredConsumers, replay_consumer_changes
@@ -26,12 +26,12 @@ from tests.storage.logs import (
     stream,
 )
 
-MAILER = Consumer(EntryId(1), "5-12", "cron", {1: "ValueError: no number"})
+MAILER = ConsumerState(EntryId(1), "5-12", "cron", {1: "ValueError: no number"})
 
 
 def append_changes(log, *texts, members=None, **consumers):
     """Append a batch with consumer changes. Without texts, it repeats the membership."""
-    number = log.members.number + 1 if log.members else 1
+    number = log.members.sequence_number + 1 if log.members else 1
     log.append(
         [encode_message(text) for text in texts],
         epoch=1,
@@ -52,7 +52,7 @@ def test_trailer_stores_only_changed_consumers_and_changed_failure_lists():
     disk, log = new_log()
     append_changes(log, "a", mailer=MAILER)
     append_changes(
-        log, "b", mailer=replace(MAILER, handled_id=EntryId(2)), other=Consumer(EntryId(0))
+        log, "b", mailer=replace(MAILER, handled_id=EntryId(2)), other=ConsumerState(EntryId(0))
     )
     append_changes(log, mailer=replace(MAILER, handled_id=EntryId(2), failed={}), other=None)
     written = {"lease": "5-12", "holder": "cron", "handled": 1}
@@ -61,7 +61,7 @@ def test_trailer_stores_only_changed_consumers_and_changed_failure_lists():
         {"mailer": {**written, "handled": 2}, "other": {"handled": 0}},
         {"mailer": {**written, "handled": 2, "failed": {}}, "other": None},
     ]
-    known = {"mailer": Consumer(EntryId(2), "5-12", "cron")}
+    known = {"mailer": ConsumerState(EntryId(2), "5-12", "cron")}
     assert log.consumers.all == open_log(disk).consumers.all == known
 
 
@@ -76,7 +76,7 @@ def test_header_snapshot_lets_a_restart_read_only_the_last_segment():
     disk, log = new_log()
     fill(disk, log, 2)
     assert all(line["consumers"] == {} for line in lines_of(disk, "segment"))
-    append_changes(log, "a", mailer=MAILER, gone=Consumer(EntryId(1)))
+    append_changes(log, "a", mailer=MAILER, gone=ConsumerState(EntryId(1)))
     append_changes(log, "b", gone=None)
     fill(disk, log, 2)
     for path in sorted(files_of(disk))[:-1]:
@@ -151,15 +151,17 @@ def test_restored_log_keeps_consumer_offsets_and_drops_leases():
     disk, log = new_log()
     append_changes(log, "a", mailer=MAILER)
     fill(disk, log, 2)
-    append_changes(log, mailer=replace(MAILER, handled_id=EntryId(3)), other=Consumer(EntryId(2)))
+    append_changes(
+        log, mailer=replace(MAILER, handled_id=EntryId(3)), other=ConsumerState(EntryId(2))
+    )
     renewal = BackupRewriter(DataFiles(disk, DIRECTORY), LOG_ID, LogId("new"), RestorePoint())
     restored = Log.open(SimFilesystem(Random(0)), DIRECTORY, log_id=LogId("new"))
     for batches in renewal.batches():
         restored.append_batches([batches])
     restored.sync()
     consumers = {
-        "mailer": Consumer(EntryId(3), failed=MAILER.failed),
-        "other": Consumer(EntryId(2)),
+        "mailer": ConsumerState(EntryId(3), failed=MAILER.failed),
+        "other": ConsumerState(EntryId(2)),
     }
     assert restored.consumers.all == consumers
     assert restored.head.last_id == log.head.last_id
@@ -167,6 +169,6 @@ def test_restored_log_keeps_consumer_offsets_and_drops_leases():
 
 def test_owner_and_requested_retries_survive_a_restart():
     disk, log = new_log()
-    owned = replace(MAILER, owner="shop", actions={1: FailedAction.RETRY})
+    owned = replace(MAILER, owner="shop", actions={1: FailedEntryAction.RETRY})
     append_changes(log, "a", mailer=owned)
     assert open_log(disk).consumers.all == {"mailer": owned}

@@ -153,7 +153,7 @@ def test_partial_repair_keeps_the_remaining_bytes_despite_read_errors():
         if is_over:
             assert log.head == second.span.head
             assert files_of(disk)[last.path][last.span.start :] == content[last.span.start :]
-            assert log.damage[0].claimed_id == ORIGINAL.head.last_id
+            assert log.damage[0].max_possibly_acked_id == ORIGINAL.head.last_id
         log = open_log(disk)
         assert read_what_is_good(log) == ORIGINAL.lines(log.head.last_id)
         while log.damage:
@@ -215,7 +215,7 @@ def test_repair_refuses_an_older_epoch_in_place_of_the_marked_batch():
     disk = disk_with({MARKS: marks, path_of(1): first})
     log = open_log(disk)
     [damage] = log.damage
-    assert (damage.last_id, damage.claimed_id) == (None, 2)
+    assert (damage.last_id, damage.max_possibly_acked_id) == (None, 2)
     refused(
         log,
         damage,

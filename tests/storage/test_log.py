@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from replog.core.errors import DamagedLogError, StorageError, TrimmedError
+from replog.core.errors import DamagedLogError, EntriesTrimmedError, StorageError
 from replog.core.messages import Batches
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId
 from replog.storage import batches as module
@@ -193,7 +193,7 @@ def test_read_segment_refuses_a_range_that_is_not_stored():
     for first_id, size, error in (
         (1, one.end.offset + 1, DamagedLogError),
         (2, 1, DamagedLogError),
-        (0, 1, TrimmedError),
+        (0, 1, EntriesTrimmedError),
     ):
         with pytest.raises(error):
             log.read_segment(EntryId(first_id), 0, size)

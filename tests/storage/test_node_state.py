@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.core.errors import DiskFullError, FormatError, StorageError
+from replog.core.errors import FormatError, OutOfSpaceError, StorageError
 from replog.core.types import EntryId, Epoch, Head, LogId, NodeId, Position
 from replog.storage import node_state as module
 from replog.storage.files import PosixFile, PosixFilesystem
@@ -259,7 +259,7 @@ def test_failed_store_leaves_the_previous_node_state(json_path, monkeypatch):
     other = StoredNodeState(node_id=NodeId("other"))
     with monkeypatch.context() as patch:
         patch.setattr(PosixFile, "write_at", full)
-        with pytest.raises(DiskFullError, match="No space"):
+        with pytest.raises(OutOfSpaceError, match="No space"):
             store_node_state(DISK, str(json_path), other)
     assert load(json_path) == STATE
     store_node_state(DISK, str(json_path), other)

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from replog.core.errors import StorageError, TrimmedError
+from replog.core.errors import EntriesTrimmedError, StorageError
 from replog.core.types import GENESIS, EntryId
 from replog.storage import scan
 from replog.storage.files import DataFiles, FileRange
@@ -158,7 +158,7 @@ def test_lost_marks_are_reported_and_no_complete_looking_batch_is_truncated():
         disk, log = opened(changed(files, last.path, corrupted(last)))
         for _ in range(2):  # also after a second restart
             assert (log.head, log.truncations) == (last.before, ())
-            assert log.damage[0].claimed_id == END.last_id
+            assert log.damage[0].max_possibly_acked_id == END.last_id
             log.close()
             log = open_log(disk)
         torn = ORIGINAL.files[last.path][: last.span.stop - 10]
@@ -204,7 +204,7 @@ def test_name_of_the_last_file_proves_that_earlier_entries_were_durable():
         short = changed(files, SECOND, ORIGINAL.files[SECOND][: batch.span.start])
         disk, log = opened(short)
         assert log.head == batch.before
-        assert log.damage[0].claimed_id == last_of(SECOND).span.last_id
+        assert log.damage[0].max_possibly_acked_id == last_of(SECOND).span.last_id
         assert files_of(disk) == {p: c for p, c in short.items() if p != MARKS}
 
 
@@ -381,7 +381,7 @@ def test_log_without_its_oldest_segments_can_be_read_and_appended_to(number):
     assert (log.damage, log.truncations, missing_id(log)) == ((), (), missing)
     assert log.head == log.durable == END
     assert read(log) == ORIGINAL.lines(END.last_id, behind=missing)
-    with pytest.raises(TrimmedError, match=f"begins with entry {missing + 1}"):
+    with pytest.raises(EntriesTrimmedError, match=f"begins with entry {missing + 1}"):
         read(log, missing)
     for at in range(missing):
         below, above = log.batch_boundaries_around(EntryId(at))

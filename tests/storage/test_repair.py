@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from replog.core.errors import DamagedLogError, DiskFullError, StorageError
+from replog.core.errors import DamagedLogError, OutOfSpaceError, StorageError
 from replog.core.events import Damage
 from replog.storage.batches import BadBatch
 from replog.storage.log import MISSING_SEGMENTS_REASON
@@ -50,7 +50,7 @@ def payload_for(damage):
     if damage.reason == MISSING_SEGMENTS_REASON:
         last = next(batch for batch in ORIGINAL.batches if batch.span.last_id == damage.last_id)
         return ORIGINAL.files[last.path]
-    return ORIGINAL.payload(damage.before, damage.last_id or damage.claimed_id)
+    return ORIGINAL.payload(damage.before, damage.last_id or damage.max_possibly_acked_id)
 
 
 def repaired(log):
@@ -171,7 +171,7 @@ def test_repair_refuses_data_that_does_not_fit_the_chain_and_changes_nothing():
             right[:40] + b"!" + right[41:],
             FOREIGN.payload(
                 FOREIGN.heads[ORIGINAL.heads.index(damage[0].before)],
-                damage[0].last_id or damage[0].claimed_id,
+                damage[0].last_id or damage[0].max_possibly_acked_id,
             ),
         ]
         if damage[0].last_id is not None:
@@ -218,7 +218,7 @@ def test_damaged_tail_can_be_repaired_in_parts():
             {path: files[path] for path in files if path <= batch.path or path == MARKS}
         )
         for expected in ORIGINAL.heads[at + 1 :]:
-            assert log.damage[0].claimed_id == END.last_id
+            assert log.damage[0].max_possibly_acked_id == END.last_id
             next_ = ORIGINAL.batches[ORIGINAL.heads.index(log.head)]
             assert log.repair(log.damage[0], ORIGINAL.content(next_)) == expected
             assert bool(log.damage) == (expected != END)
@@ -375,7 +375,7 @@ def test_adjacent_damaged_ranges_are_repaired_together_once_the_disk_has_space()
     for kind in ("create", "write"):
         for number in range(1, 5):
             filesystem.choose = nth(kind, number, errno.ENOSPC)
-            with pytest.raises(DiskFullError):
+            with pytest.raises(OutOfSpaceError):
                 log.repair(damage, payload_for(damage))
             assert files_of(disk) == corrupt
             assert files_of(disk, QUARANTINE) == {}, "no copies are left"

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from replog.core.errors import DamagedLogError, DiskFullError, StorageError, SyncFailedError
+from replog.core.errors import DamagedLogError, OutOfSpaceError, StorageError, SyncFailedError
 from replog.core.types import EntryId, Head
 from replog.storage import files
 from replog.storage.node_state import MarksFile
@@ -160,13 +160,13 @@ def test_append_on_a_full_disk_stores_nothing_and_can_be_retried(error, at_creat
     for messages in ALL_TEXTS:
         before = files_of(disk)
         filesystem.choose = lambda call: error * (call.name == "write" and call.file != "marks")
-        with pytest.raises(DiskFullError):
+        with pytest.raises(OutOfSpaceError):
             append(log, *messages)
         assert files_of(disk) == before
         filesystem.choose = lambda call: at_create * (call.name == "create")
         try:
             append(log, *messages)
-        except DiskFullError:
+        except OutOfSpaceError:
             refused += 1
             assert files_of(disk) == before
             filesystem.choose = never
@@ -187,7 +187,7 @@ def test_replicated_batches_are_stored_atomically(kind):
         batches = stream(source, size_max=400)
         try:
             log.append_batches(batches)
-        except DiskFullError:
+        except OutOfSpaceError:
             assert (log.head.last_id, files_of(disk)) == (0, {})
             log.append_batches(batches)
         log.sync()
@@ -206,7 +206,7 @@ def test_refused_append_does_not_reappear_after_a_power_loss():
         for messages in ALL_TEXTS[:at]:
             append_durably(log, *messages)
         disk.writes_to_fail = 1
-        with pytest.raises(DiskFullError):
+        with pytest.raises(OutOfSpaceError):
             append(log, *ALL_TEXTS[at])
         disk.lose_power()
         log = open_log(disk)
@@ -355,7 +355,7 @@ def test_truncation_on_a_full_disk_leaves_no_copies_and_can_be_retried():
     for number in range(1, len(FILES) + 1):
         for kind in ("create", "write"):
             filesystem.choose = nth(kind, number, errno.ENOSPC)
-            with pytest.raises(DiskFullError):
+            with pytest.raises(OutOfSpaceError):
                 log.truncate(TO)
             assert files_of(disk) == FILES
             assert files_of(disk, QUARANTINE) == {}

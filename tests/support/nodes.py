@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Self
 
 from replog.config import Settings
-from replog.core.effects import AppendOutcome, Pending, Stored
+from replog.core.effects import AppendOutcome, AppendPending, Stored
 from replog.core.types import EntryId
 from replog.core.write_concern import WriteConcern
 from replog.node.node import Node, start_node
@@ -69,13 +69,13 @@ class RunningNode:
         assert isinstance(outcome, Stored), outcome
         return outcome
 
-    async def stored_on_some(self, text: str, *, nodes: int) -> Pending:
+    async def stored_on_some(self, text: str, *, nodes: int) -> AppendPending:
         """Store an entry on only `nodes` nodes, and return the outcome of an immediate retry."""
         message, keys = (encode_message(text),), (text,)
         first = self.node.append(message, concern=nodes, timeout_s=None, keys=keys)
         assert isinstance(await asyncio.wait_for(first, DEADLINE_S), Stored)
         outcome = await self.node.append(message, concern="all", timeout_s=0, keys=keys)
-        assert isinstance(outcome, Pending), outcome
+        assert isinstance(outcome, AppendPending), outcome
         return outcome
 
     async def read(self) -> bytes:

@@ -93,9 +93,12 @@ def _flip(setting: Setting, offset: int, bit: int) -> str:
             offset=batch.span.start,
             last=None if is_end else batch.span.last_id,
         )
-        if damage.claimed_id != (sample.original.head.last_id if is_end else batch.span.last_id):
+        if damage.max_possibly_acked_id != (
+            sample.original.head.last_id if is_end else batch.span.last_id
+        ):
             raise Violation(
-                f"R13: the damage is wrongly reported to end at entry {damage.claimed_id}"
+                "R13: the damage is wrongly reported to end at entry "
+                f"{damage.max_possibly_acked_id}"
             )
         repair(log, good_log(is_last=setting.is_last))
         result = "repaired"
@@ -136,9 +139,10 @@ def _truncate(setting: Setting, stop: int) -> str:
         damage = expect_damage(
             log, before=batch.before, segment=batch.segment, offset=batch.span.start, last=last
         )
-        if setting.is_last and damage.claimed_id != sample.known_durable_id:
+        if setting.is_last and damage.max_possibly_acked_id != sample.known_durable_id:
             raise Violation(
-                f"R13: the damage is wrongly reported to end at entry {damage.claimed_id}"
+                "R13: the damage is wrongly reported to end at entry "
+                f"{damage.max_possibly_acked_id}"
             )
         repair(log, good_log(is_last=setting.is_last))
         _catch_up(log, is_last=setting.is_last)

@@ -110,7 +110,7 @@ def repair(log: Log, source: Log) -> int:
     ranges = 0
     while log.damage:
         damage, after, payload = log.damage[0], log.damage[0].before, b""
-        target = damage.last_id or max(damage.claimed_id, damage.first_id)
+        target = damage.last_id or max(damage.max_possibly_acked_id, damage.first_id)
         while after.last_id < target:
             found = source.read_batches(after, through=target, size_max=_WINDOW_BYTES)
             if found is None:

@@ -24,7 +24,7 @@ class StorageError(ReplogError):
     """A disk operation failed."""
 
 
-class DiskFullError(StorageError):
+class OutOfSpaceError(StorageError):
     """A write failed for lack of space and left nothing behind; free some space."""
 
 
@@ -40,7 +40,7 @@ class DamagedLogError(StorageError):
     """Part of the log fails verification. The message gives the segment, id and byte offset."""
 
 
-class TrimmedError(DamagedLogError):
+class EntriesTrimmedError(DamagedLogError):
     """The requested entries are before `first_id`, the start of this node's log."""
 
     def __init__(self, first_id: EntryId) -> None:

@@ -17,7 +17,7 @@ UNHEALTHY_AFTER = ticks(5.0)
 """A peer is unhealthy after ten missed heartbeats, and its connection is then closed."""
 
 
-class Health(StrEnum):
+class PeerHealth(StrEnum):
     HEALTHY = "healthy"
     SUSPECTED = "suspected"
     UNHEALTHY = "unhealthy"
@@ -33,27 +33,27 @@ class FailureDetector:
     """
 
     last_contact_at: Tick
-    state: Health = Health.SUSPECTED
+    state: PeerHealth = PeerHealth.SUSPECTED
     has_had_contact: bool = False
 
     def record_contact(self, now: Tick) -> bool:
         """Record that data arrived from the peer. Return whether its health changed."""
         self.last_contact_at = now
         self.has_had_contact = True
-        return self.state is not Health.HEALTHY and self._set_state(Health.HEALTHY)
+        return self.state is not PeerHealth.HEALTHY and self._set_state(PeerHealth.HEALTHY)
 
     def record_link_loss(self) -> bool:
         """Record that the connection closed. Return whether the health changed."""
-        return self.state is Health.HEALTHY and self._set_state(Health.SUSPECTED)
+        return self.state is PeerHealth.HEALTHY and self._set_state(PeerHealth.SUSPECTED)
 
     def tick(self, now: Tick) -> bool:
         """Downgrade the peer's health if a timeout has passed. Return whether it changed."""
         silence = now - self.last_contact_at
         if silence >= UNHEALTHY_AFTER:
-            return self._set_state(Health.UNHEALTHY)
+            return self._set_state(PeerHealth.UNHEALTHY)
         # A silent peer becomes suspected, like one whose link closed.
         return silence >= SUSPECTED_AFTER and self.record_link_loss()
 
-    def _set_state(self, state: Health) -> bool:
+    def _set_state(self, state: PeerHealth) -> bool:
         before, self.state = self.state, state
         return before is not state

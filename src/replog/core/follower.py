@@ -51,7 +51,7 @@ from replog.core.events import (
     TruncateRefused,
     Written,
 )
-from replog.core.failure_detector import HEARTBEAT_INTERVAL, FailureDetector, Health
+from replog.core.failure_detector import HEARTBEAT_INTERVAL, FailureDetector, PeerHealth
 from replog.core.handshake import Handshake
 from replog.core.messages import (
     FETCH_BYTES_MAX,
@@ -156,12 +156,12 @@ class Follower:
             case Written() | MembersChanged():
                 pass  # Nothing is acknowledged before it is durable.
             case _:
-                self._handle_rare_event(event, out)
+                self._handle_slow_path_event(event, out)
         self._advance_visible_id(out)
         self.state.receive_buffer.maybe_persist(self.state.now, out)
         return out
 
-    def _handle_rare_event(self, event: Event, out: list[Effect]) -> None:
+    def _handle_slow_path_event(self, event: Event, out: list[Effect]) -> None:
         """Handle the events that are not on the hot path."""
         state = self.state
         match event:
@@ -181,7 +181,7 @@ class Follower:
                 state.receive_buffer.handle_persist_refused(
                     state.now, is_same_stream=is_same_stream
                 )
-                if event.is_full and not self.is_disk_full:
+                if event.is_disk_full and not self.is_disk_full:
                     self.is_disk_full = True
                     out.append(
                         LogMessage(LogLevel.ERROR, f"the disk is full: {event.reason}; retrying")
@@ -191,7 +191,7 @@ class Follower:
                 self._handle_heads_found(event, out)
             case LogTruncated():
                 self.is_disk_full = False
-                self.reads.lower_targets(event.head.last_id)
+                self.reads.cap_awaited_ids(event.head.last_id)
                 self._handshake.handle_truncated(event.head, out)
             case TruncateRefused():
                 self._handshake.handle_truncate_refused(out)
@@ -200,7 +200,9 @@ class Follower:
             case LogStartChanged() | DamageRepaired() | RepairFailed() if (
                 state.repair.handle_log_start_event(event, state.now, out)
             ):
-                out += map(self._make_acknowledgement, self._leader_links(LinkPhase.STREAMING))
+                out += map(
+                    self._make_acknowledgement, self._leader_link_if_in_phase(LinkPhase.STREAMING)
+                )
             case DamageRepaired():
                 self._handle_damage_repaired(event, out)
             case RepairFailed():
@@ -272,9 +274,13 @@ class Follower:
                 out.append(Send(link, Heartbeat(state.epoch)))
             case Heartbeat():
                 is_matched = state.phase in {LinkPhase.STREAMING, LinkPhase.REPAIRING}
-                if message.first_id and is_matched and self._is_from_leader(link, message.epoch):
-                    state.retention.first_id = max(state.retention.first_id, message.first_id)
-                    out.append(Trim(message.first_id))
+                if (
+                    message.log_start_id
+                    and is_matched
+                    and self._is_from_leader(link, message.epoch)
+                ):
+                    state.retention.first_id = max(state.retention.first_id, message.log_start_id)
+                    out.append(Trim(message.log_start_id))
                 is_current = state.phase is LinkPhase.STREAMING and self._update_leader_commit(
                     link, message
                 )
@@ -284,7 +290,7 @@ class Follower:
                         message.committed_id, as_of=message.follower_tick
                     )
                 elif message.follower_tick and state.phase is LinkPhase.REPAIRING:
-                    self._handshake.maybe_truncate_past_leader(link, message, out)
+                    self._handshake.maybe_truncate_unrepairable_range(link, message, out)
             case ReadIndexResponse():
                 if self._is_from_leader(link, message.epoch):
                     self.reads.handle_read_index(message, out)
@@ -373,7 +379,7 @@ class Follower:
             # These batches continue the hash chain of the matched prefix, so they match the
             # leader's log too.
             assert state.leader_link is not None
-            state.verified_id = head.last_id
+            state.leader_match_id = head.last_id
             out.append(self._make_acknowledgement(state.leader_link))
         self._handshake.maybe_send_report(out)
 
@@ -420,7 +426,7 @@ class Follower:
         """
         state = self.state
         applied_id = EntryId(
-            min(state.leader_commit, state.durable_head.last_id, state.verified_id)
+            min(state.leader_commit, state.durable_head.last_id, state.leader_match_id)
         )
         if applied_id > state.applied_id:
             state.applied_id = applied_id
@@ -428,7 +434,7 @@ class Follower:
             out += [StoreCommitId(applied_id), MakeVisible(state.visible_id)]
         self.reads.serve_ready_reads(out)
 
-    def _leader_links(self, *phases: LinkPhase) -> list[LinkId]:
+    def _leader_link_if_in_phase(self, *phases: LinkPhase) -> list[LinkId]:
         """Return the leader's link as a list if it is in one of `phases`, or else an empty list."""
         link = self.state.leader_link
         return [link] if link is not None and self.state.phase in phases else []
@@ -443,13 +449,13 @@ class Follower:
         state.now = now
         state.receive_buffer.release_delayed(now)
         self._handshake.tick(out)
-        is_silent = self.health.tick(now) and self.health.state is Health.UNHEALTHY
+        is_silent = self.health.tick(now) and self.health.state is PeerHealth.UNHEALTHY
         if is_silent and state.leader_link is not None:
             # TCP may still consider the connection open, for example to a paused host.
             self._handshake.close_link(
                 state.leader_link, "the master has sent nothing for 5 s", out
             )
-        leader_links = self._leader_links(LinkPhase.REPAIRING, LinkPhase.STREAMING)
+        leader_links = self._leader_link_if_in_phase(LinkPhase.REPAIRING, LinkPhase.STREAMING)
         state.repair.tick((*state.repair_links, *leader_links), now, out)
         if state.leader_link is not None and now >= self._next_heartbeat:
             self._next_heartbeat = Tick(now + HEARTBEAT_INTERVAL)

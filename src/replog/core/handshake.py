@@ -15,7 +15,7 @@ from replog.core.effects import (
     Send,
     StoreEpoch,
     StoreLogId,
-    StoreMembers,
+    StoreMemberUrls,
     TruncateLog,
 )
 from replog.core.events import (
@@ -56,7 +56,7 @@ FETCH_IDLE_TIMEOUT = ticks(600.0)
 HANDSHAKES_MAX = 64
 """How many inbound connections may await a `Welcome`. The next to time out is evicted."""
 
-LOGGED_LINES_MAX = 100
+REMEMBERED_LOG_MESSAGES_MAX = 100
 """How many log lines are remembered, so that they are not repeated at each redial."""
 
 
@@ -142,7 +142,7 @@ class Handshake:
 
     def _log_once(self, message: LogMessage, out: list[Effect]) -> None:
         """Log a message unless it was already logged, because each reconnect would repeat it."""
-        if len(self._logged_lines) >= LOGGED_LINES_MAX:
+        if len(self._logged_lines) >= REMEMBERED_LOG_MESSAGES_MAX:
             self._logged_lines.clear()
         if message.text not in self._logged_lines:
             self._logged_lines.add(message.text)
@@ -184,7 +184,7 @@ class Handshake:
             out.append(StoreLogId(welcome.log_id))
         if state.member_urls != welcome.member_urls:
             state.member_urls = welcome.member_urls
-            out.append(StoreMembers(welcome.member_urls))
+            out.append(StoreMemberUrls(welcome.member_urls))
         accepted_loss = welcome.accepted_loss
         if accepted_loss is not None and state.epoch < accepted_loss.epoch:
             state.lower_commit_index(max(accepted_loss.last_id, state.durable_head.last_id))
@@ -251,7 +251,7 @@ class Handshake:
     def _reset_matching(self, phase: LinkPhase) -> None:
         state = self._state
         state.phase = phase
-        state.verified_id = NO_ENTRY
+        state.leader_match_id = NO_ENTRY
         state.leader_commit = NO_ENTRY
         state.receive_buffer.restart(state.durable_head)
 
@@ -264,7 +264,11 @@ class Handshake:
         state = self._state
         if state.phase is not LinkPhase.PREPARING_REPORT or not self._is_epoch_stored:
             return
-        if state.receive_buffer.is_persisting or self._is_truncating or state.repair.is_storing:
+        if (
+            state.receive_buffer.is_persisting
+            or self._is_truncating
+            or state.repair.is_storing_repair
+        ):
             return
         assert state.leader_link is not None
         state.phase = LinkPhase.PROBING
@@ -302,7 +306,7 @@ class Handshake:
             return
         if not state.repair.damage:
             self._logged_lines.clear()
-        state.verified_id = after.last_id
+        state.leader_match_id = after.last_id
         state.receive_buffer.restart(after)
         if not state.repair.damage:
             state.phase = LinkPhase.STREAMING
@@ -335,7 +339,7 @@ class Handshake:
             return
         # The commit index is past the end of the log if the tail was lost.
         stored_commit_id = min(state.commit_index, state.durable_head.last_id)
-        if to.last_id < stored_commit_id and request.first_id <= stored_commit_id:
+        if to.last_id < stored_commit_id and request.log_start_id <= stored_commit_id:
             detail = (
                 f"cannot truncate the log to entry {to}: entry {stored_commit_id} is known to "
                 f"be committed, and this node's log ends at entry {state.durable_head}"
@@ -348,10 +352,10 @@ class Handshake:
         is_uncommitted = (
             state.uses_elections and state.epoch - state.durable_head.epoch < TAKE_OVER_EPOCH_STEP
         )
-        is_trimmed = state.durable_head.last_id < request.first_id
+        is_trimmed = state.durable_head.last_id < request.log_start_id
         self._truncate(to, out, is_trimmed=is_trimmed, is_uncommitted=is_uncommitted)
 
-    def maybe_truncate_past_leader(
+    def maybe_truncate_unrepairable_range(
         self, link: LinkId, heartbeat: Heartbeat, out: list[Effect]
     ) -> None:
         """Truncate the log at a corrupt range that the leader's log is too short to repair."""
@@ -359,7 +363,7 @@ class Handshake:
         damage = state.repair.damage_past_leader_log(link, heartbeat.committed_id)
         if link == state.leader_link and heartbeat.epoch == state.epoch and damage is not None:
             assert damage.last_id is not None, f"no intact batch follows {damage}"
-            self._truncate_or_refuse(damage, EntryId(damage.last_id + 1), out)
+            self._truncate_unless_committed(damage, EntryId(damage.last_id + 1), out)
 
     def handle_divergent_repair(self, damage: Damage, out: list[Effect]) -> None:
         """Handle a repair whose batches do not fit the hash chain after the corrupt range.
@@ -367,9 +371,11 @@ class Handshake:
         The leader then has a different entry at the end of the damaged range.
         """
         assert damage.last_id is not None, f"no intact batch follows {damage}"
-        self._truncate_or_refuse(damage, damage.last_id, out)
+        self._truncate_unless_committed(damage, damage.last_id, out)
 
-    def _truncate_or_refuse(self, damage: Damage, differs_from: EntryId, out: list[Effect]) -> None:
+    def _truncate_unless_committed(
+        self, damage: Damage, differs_from: EntryId, out: list[Effect]
+    ) -> None:
         """Truncate a damaged range and everything after it, as an uncommitted tail.
 
         If an entry from `differs_from` on is known to be committed, refuse the leader instead.

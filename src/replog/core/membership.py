@@ -27,17 +27,21 @@ class Member(msgspec.Struct, frozen=True, gc=False, rename={"has_vote": "vote"})
 
 
 class Members(
-    msgspec.Struct, frozen=True, gc=False, omit_defaults=True, rename={"first_id": "first"}
+    msgspec.Struct,
+    frozen=True,
+    gc=False,
+    omit_defaults=True,
+    rename={"sequence_number": "number", "first_id": "first"},
 ):
     """A membership record in the log: the voters, the learners and the log's first entry id.
 
     Attributes:
-        number: counts the memberships of a log from 1. Number 0 has no nodes; a fixed master uses
-            it to record only the log start.
+        sequence_number: counts the memberships of a log from 1. Number 0 has no nodes; a fixed
+            master uses it to record only the log start.
         first_id: the first entry that the log keeps; 0 if it was never trimmed.
     """
 
-    number: int
+    sequence_number: int
     nodes: tuple[Member, ...]
     first_id: EntryId = NO_ENTRY
 

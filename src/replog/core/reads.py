@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from replog.core.effects import AnswerRead, Effect, Send
 from replog.core.events import ReadRequested, RequestId
-from replog.core.failure_detector import UNHEALTHY_AFTER, FailureDetector, Health
+from replog.core.failure_detector import UNHEALTHY_AFTER, FailureDetector, PeerHealth
 from replog.core.messages import ReadIndexRequest, ReadIndexResponse
 from replog.core.state import LinkPhase, RaftState
 from replog.core.types import NO_ENTRY, EntryId, Tick, earliest_deadline, ticks
@@ -35,7 +35,7 @@ class FollowerReads:
     def __init__(self, state: RaftState, health: FailureDetector) -> None:
         self._state = state
         self._health = health
-        self._plain_reads = WaitingReads()
+        self._plain_reads = PlainReadQueue()
         self._fresh_reads = FreshReads()
         self._has_leader_targets = False
         self._request_number = 0
@@ -53,7 +53,7 @@ class FollowerReads:
         disk, sends none. A stopping node no longer waits for any.
         """
         state = self._state
-        is_alive = state.leader_link is not None and self._health.state is not Health.UNHEALTHY
+        is_alive = state.leader_link is not None and self._health.state is not PeerHealth.UNHEALTHY
         sends_updates = state.now - self._last_streaming_at < UNHEALTHY_AFTER
         return is_alive and sends_updates and not state.is_stopping
 
@@ -134,14 +134,14 @@ class FollowerReads:
 
     def handle_read_index(self, response: ReadIndexResponse, out: list[Effect]) -> None:
         """Handle the leader's read index response."""
-        if response.number != self._request_number or self._request_sent_at is None:
+        if response.request_number != self._request_number or self._request_sent_at is None:
             return
         sent_at, self._request_sent_at = self._request_sent_at, None
         if response.committed_id is None:
             self._fail_read_index_waiters(out)
             return
         self.record_leader_commit(response.committed_id, as_of=sent_at)
-        self._fresh_reads.apply_read_index(response.number, response.committed_id)
+        self._fresh_reads.apply_read_index(response.request_number, response.committed_id)
         if self._fresh_reads.has_waiters_for_round(self._request_number + 1):
             self._request_read_index(out)
 
@@ -183,7 +183,7 @@ class FollowerReads:
         if self._has_leader_targets and not self.has_leader:
             # Without a leader there are no commit updates, so wait only for `min_id`.
             self._has_leader_targets = False
-            self._fresh_reads.lower_targets(NO_ENTRY)
+            self._fresh_reads.cap_awaited_ids(NO_ENTRY)
         if self._fresh_reads.waiting:
             if self._state.phase is not LinkPhase.STREAMING or not self.has_leader:
                 self._fail_read_index_waiters(out)
@@ -223,17 +223,17 @@ class FollowerReads:
         for request in self._fresh_reads.pop_read_index_waiters():
             self._respond(request, out, is_fresh_enough=False)
 
-    def lower_targets(self, intact_id: EntryId) -> None:
+    def cap_awaited_ids(self, intact_id: EntryId) -> None:
         """Stop reads from waiting for entries after `intact_id`, which are lost or corrupt."""
         if intact_id < self._state.applied_id:
             # Visible entries were removed, so this node is behind again.
             self.caught_up_at = None
-        self._plain_reads.lower_targets(intact_id)
-        self._fresh_reads.lower_targets(intact_id)
+        self._plain_reads.cap_awaited_ids(intact_id)
+        self._fresh_reads.cap_awaited_ids(intact_id)
 
     def handle_damage_found(self, intact_id: EntryId) -> None:
         """Record that this node is no longer caught up, because corruption hides some entries."""
-        self.lower_targets(intact_id)
+        self.cap_awaited_ids(intact_id)
         self.caught_up_at = None
 
     def abandon(self, request: RequestId) -> None:
@@ -253,7 +253,7 @@ class FollowerReads:
 # --- reads that wait ---------------------------------------------------------------------------
 
 
-class WaitingReads:
+class PlainReadQueue:
     """The queue of ordinary follower reads that wait for an entry to be known as committed."""
 
     def __init__(self) -> None:
@@ -296,7 +296,7 @@ class WaitingReads:
             self.abandon(request)
             yield request
 
-    def lower_targets(self, durable: EntryId) -> None:
+    def cap_awaited_ids(self, durable: EntryId) -> None:
         """Make every read wait at most for `durable`, the end of the truncated log."""
         for request, target in self.targets.items():
             self.targets[request] = min(target, durable)
@@ -382,7 +382,7 @@ class FreshReads:
                 self._prune_heaps()
                 yield request
 
-    def lower_targets(self, intact_id: EntryId) -> None:
+    def cap_awaited_ids(self, intact_id: EntryId) -> None:
         """Stop reads from waiting for ids after `intact_id`, unless their clients require them."""
         for read in self.waiting.values():
             read.target_id, read.was_leaderless = (

@@ -37,7 +37,7 @@ class LogRepair:
         fetch_link: the link of the last fetch.
         is_fetching: that fetch has not received its `FetchEnd` yet.
         fetched_batches: the batches received for the range, in order.
-        is_storing: a `Repair` effect is outstanding.
+        is_storing_repair: a `Repair` effect is outstanding.
         is_fetch_unbounded: the peer has no batch that ends where the range does, so the fetch has
             no upper bound. The response shows whether the logs diverge there.
     """
@@ -47,12 +47,12 @@ class LogRepair:
     fetch_link: LinkId | None = None
     is_fetching: bool = False
     fetched_batches: list[Batches] = field(default_factory=list)
-    is_storing: bool = False
+    is_storing_repair: bool = False
     is_fetch_unbounded: bool = False
     last_error: str = ""
     _target_range: Damage | None = None
     _is_restoring_log_start: bool = False
-    _fetch_after: Head | None = None
+    _fetch_cursor: Head | None = None
     _has_received_batches: bool = False
     _untried_links: list[LinkId] = field(default_factory=list)
     _retry_at: Tick = Tick(0)
@@ -84,11 +84,13 @@ class LogRepair:
         """Forget the ranges that a truncation to `head` has removed."""
         self.damage = [other for other in self.damage if other.before.last_id < head.last_id]
 
-    def _handle_log_start(self, event: LogStartChanged, out: list[Effect]) -> None:
+    def _handle_log_start_changed(self, event: LogStartChanged, out: list[Effect]) -> None:
         """Record the new log start, and log which entries went missing or came back."""
-        before, self.missing_range = self.missing_through_id, event.missing
-        if event.missing is not None and self.missing_through_id > before:
-            text = f"entries {event.missing.first_id} to {self.missing_through_id} are missing"
+        before, self.missing_range = self.missing_through_id, event.missing_range
+        if event.missing_range is not None and self.missing_through_id > before:
+            text = (
+                f"entries {event.missing_range.first_id} to {self.missing_through_id} are missing"
+            )
             text += ": the node continues without them and requests them from the other nodes"
             out.append(LogMessage(LogLevel.WARNING, text))
         elif self.missing_through_id < before and event.trimmed_id < before:
@@ -104,7 +106,7 @@ class LogRepair:
 
     def tick(self, links: Sequence[LinkId], now: Tick, out: list[Effect]) -> None:
         """Start a fetch if one is due, trying each of `links` in turn."""
-        if self.is_storing:
+        if self.is_storing_repair:
             return
         self.is_fetching &= self.fetch_link in links
         target = self.damage[0] if self.damage else self.missing_range
@@ -117,7 +119,7 @@ class LogRepair:
         self._untried_links = [link for link in self._untried_links if link in links] or list(links)
         self.fetch_link = self._untried_links.pop(0)
         self._target_range, self._is_restoring_log_start = target, not self.damage
-        self._fetch_after = None if self._is_restoring_log_start else target.before
+        self._fetch_cursor = None if self._is_restoring_log_start else target.before
         self.is_fetch_unbounded = False
         self.fetched_batches.clear()
         self._fetch(self.fetch_link, target, out)
@@ -126,7 +128,7 @@ class LogRepair:
         self.is_fetching, self._has_received_batches = True, False
         out.append(
             Send(
-                link, Fetch(self._fetch_after, None if self.is_fetch_unbounded else target.last_id)
+                link, Fetch(self._fetch_cursor, None if self.is_fetch_unbounded else target.last_id)
             )
         )
 
@@ -146,13 +148,13 @@ class LogRepair:
         if end.last_id > target.last_id and not self.is_fetch_unbounded:
             return False
         if isinstance(message, Batches):
-            if self._fetch_after not in {None, message.after}:
+            if self._fetch_cursor not in {None, message.after}:
                 return False
-            self._fetch_after = message.head
+            self._fetch_cursor = message.head
             self._has_received_batches = True
             self.fetched_batches.append(message)
         elif self.fetched_batches and self.fetched_batches[-1].head.last_id >= target.last_id:
-            self.is_fetching, self.is_storing = False, True
+            self.is_fetching, self.is_storing_repair = False, True
             out.append(Repair(target, tuple(self.fetched_batches)))
             self.fetched_batches.clear()
         elif self._has_received_batches or self._can_fetch_unbounded(message):
@@ -167,7 +169,7 @@ class LogRepair:
 
     def _back_off(self, now: Tick, reason: str, out: list[Effect]) -> None:
         """Schedule a retry of a failed fetch, and log the reason once all nodes have failed."""
-        self.is_fetching = self.is_storing = False
+        self.is_fetching = self.is_storing_repair = False
         self._retry_at = Tick(
             now + (REPAIR_FETCH_PAUSE if self._untried_links else REPAIR_RETRY_AFTER)
         )
@@ -182,7 +184,7 @@ class LogRepair:
         range, so the entries after the range were never committed.
         """
         fetch_failed = self.is_fetch_unbounded and link == self.fetch_link and not self.is_fetching
-        if not fetch_failed or self.is_storing or self._target_range not in self.damage[:1]:
+        if not fetch_failed or self.is_storing_repair or self._target_range not in self.damage[:1]:
             return None
         last_id = self.damage[0].last_id
         return self.damage[0] if last_id is not None and last_id > committed_id else None
@@ -192,19 +194,19 @@ class LogRepair:
     def handle_log_start_event(self, event: RepairEvent, now: Tick, out: list[Effect]) -> bool:
         """Handle an event about missing old segments. Return False if it concerns corruption."""
         if isinstance(event, LogStartChanged):
-            self._handle_log_start(event, out)
+            self._handle_log_start_changed(event, out)
             return True
         if not self._is_restoring_log_start or event.damage != self._target_range:
             return False
         if isinstance(event, RepairFailed):
             self._back_off(now, event.reason, out)
         else:
-            self.is_storing = False
+            self.is_storing_repair = False
             self._retry_at = Tick(now + REPAIR_FETCH_PAUSE)
         return True
 
     def handle_repaired(self, damage: Damage) -> None:
-        self.is_storing = False
+        self.is_storing_repair = False
         self.last_error = ""
         self.damage = [other for other in self.damage if other.before != damage.before]
 

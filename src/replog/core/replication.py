@@ -19,7 +19,7 @@ from replog.core.effects import (
     SendBatches,
 )
 from replog.core.events import BatchesSent, HeadsFound, LinkId, PeerIndex, Written
-from replog.core.failure_detector import HEARTBEAT_INTERVAL, Health
+from replog.core.failure_detector import HEARTBEAT_INTERVAL, PeerHealth
 from replog.core.membership import Members
 from replog.core.messages import (
     FORMAT_VERSION,
@@ -42,7 +42,7 @@ from replog.core.progress import ChainMismatchError, LinkState, MatchSearch, Pee
 from replog.core.state import RaftState
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Epoch, Head, NodeId, Position, Tick
 
-WELCOMED_STATES = frozenset(
+POST_HANDSHAKE_STATES = frozenset(
     {
         LinkState.PROBING,
         LinkState.AHEAD,
@@ -52,9 +52,9 @@ WELCOMED_STATES = frozenset(
     }
 )
 _HEALTH_TEXT = {
-    Health.HEALTHY: "is reachable again",
-    Health.SUSPECTED: "may be unreachable",
-    Health.UNHEALTHY: "is unreachable",
+    PeerHealth.HEALTHY: "is reachable again",
+    PeerHealth.SUSPECTED: "may be unreachable",
+    PeerHealth.UNHEALTHY: "is unreachable",
 }
 
 
@@ -108,12 +108,12 @@ class Replicator:
         peer = self._peers_by_link.pop(link, None)
         if peer is None:
             return
-        if peer.state in WELCOMED_STATES:
+        if peer.state in POST_HANDSHAKE_STATES:
             text = f"the connection to {peer.url} was lost: {reason}"
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST))
         peer.end_link()
         if peer.health.record_link_loss():
-            self._log_health(peer, out)
+            self._log_peer_health_change(peer, out)
 
     def handle_dial_failed(self, index: PeerIndex, reason: str, out: list[Effect]) -> None:
         peer = self.peers[index]
@@ -149,9 +149,9 @@ class Replicator:
     def accept_hello(self, peer: Peer, hello: Hello, out: list[Effect]) -> bool:
         """Validate a `Hello`. Return False if the link was refused."""
         state = self._state
-        if hello.format != FORMAT_VERSION:
+        if hello.format_version != FORMAT_VERSION:
             detail = (
-                f"{peer.url} uses data format {hello.format}, but this node uses format "
+                f"{peer.url} uses data format {hello.format_version}, but this node uses format "
                 f"{FORMAT_VERSION}; run the same release on both"
             )
             self.refuse_link(
@@ -202,7 +202,7 @@ class Replicator:
     def handle_log_report(self, peer: Peer, report: LogReport, out: list[Effect]) -> None:
         """Start log matching by looking up the follower's head in this log."""
         assert peer.link is not None
-        if peer.report is not None and report.number < peer.report.number:
+        if peer.report is not None and report.sequence_number < peer.report.sequence_number:
             return
         peer.restart_matching()
         peer.report = report
@@ -229,7 +229,7 @@ class Replicator:
                 return
             trimmed_id = EntryId(max(self._state.retention.first_id - 1, 0))
             floor = max(self._state.repair.missing_through_id, trimmed_id)
-            peer.match_search = MatchSearch(report.head, floor_id=floor)
+            peer.match_search = MatchSearch(report.head, lowest_comparable_id=floor)
             self._send_probe(peer, out)
             return
         response = peer.match_search.last_response
@@ -270,12 +270,14 @@ class Replicator:
         if common_head == report.head:  # this log grew to that head during the search
             self._start_stream(peer, common_head, out)
             return
-        if state.can_adopt_batches and (state.is_persisting or common_head == state.durable_head):
+        if state.can_recover_from_followers and (
+            state.is_persisting or common_head == state.durable_head
+        ):
             # The follower's log extends this one, so its batches may be adopted. If a write is in
             # flight, the logs are compared again after it.
             peer.state = LinkState.AHEAD
             return
-        if state.can_adopt_batches and peer.search_start_head != state.durable_head:
+        if state.can_recover_from_followers and peer.search_start_head != state.durable_head:
             self.handle_log_report(peer, report, out)
             return
         if state.damage and common_head.last_id >= state.intact_id:
@@ -284,7 +286,7 @@ class Replicator:
             peer.state = LinkState.AHEAD
             return
         if state.retention.must_resync_follower(common_head, report):
-            first_id = state.retention.logged_first_id
+            first_id = state.retention.appended_log_start_id
             peer.state = LinkState.TRUNCATING
             text = (
                 f"the log of {peer.url} ends before entry {first_id}, the oldest that this "
@@ -328,7 +330,7 @@ class Replicator:
             Send(peer.link, Truncate(common_head)),
         ]
 
-    def rematch_followers_ahead(self, out: list[Effect]) -> None:
+    def restart_matching_for_longer_logs(self, out: list[Effect]) -> None:
         """Repeat log matching for the followers whose logs are longer than the leader's.
 
         Call this when the log has grown by adoption or repair, or when the epoch's first batch is
@@ -341,7 +343,9 @@ class Replicator:
     def _start_stream(self, peer: Peer, after: Head, out: list[Effect]) -> None:
         assert peer.link is not None
         assert peer.report is not None
-        peer.has_matched |= not peer.report.damage  # a corrupt range may hide further entries
+        peer.has_log_ever_matched |= (
+            not peer.report.damage
+        )  # a corrupt range may hide further entries
         committed_id = self._state.committed_id
         peer.start_stream(after, committed_id=committed_id, now=self._state.now)
         # A follower must repair its damage before it can store new batches.
@@ -468,7 +472,7 @@ class Replicator:
 
     def record_contact(self, peer: Peer, out: list[Effect]) -> None:
         if peer.health.record_contact(self._state.now):
-            self._log_health(peer, out)
+            self._log_peer_health_change(peer, out)
 
     def tick(self, now: Tick, out: list[Effect], *, is_authoritative: bool) -> None:
         """Send heartbeats and close the links that have timed out.
@@ -481,10 +485,10 @@ class Replicator:
             self._next_heartbeat = Tick(now + HEARTBEAT_INTERVAL)
         for peer in self.peers:
             if not peer.is_awaiting_welcome and peer.health.tick(now):
-                self._log_health(peer, out)
+                self._log_peer_health_change(peer, out)
             if peer.has_timed_out(now):
                 self.close_link(peer, "the secondary has sent nothing for 5 s", out)
-            has_sent_hello = peer.state in WELCOMED_STATES or peer.is_awaiting_welcome
+            has_sent_hello = peer.state in POST_HANDSHAKE_STATES or peer.is_awaiting_welcome
             if is_heartbeat_due and has_sent_hello and peer.link is not None:
                 out.append(
                     Send(peer.link, self._make_heartbeat(peer, is_authoritative=is_authoritative))
@@ -497,14 +501,14 @@ class Replicator:
             self.epoch,
             committed_id=self._state.visible_id,
             follower_tick=follower_tick,
-            first_id=first_id,
+            log_start_id=first_id,
         )
 
-    def _log_health(self, peer: Peer, out: list[Effect]) -> None:
+    def _log_peer_health_change(self, peer: Peer, out: list[Effect]) -> None:
         """Log the peer's health if it differs from the last one logged."""
         if peer.health.state is not peer.logged_health:
             # Log recovery at the same level as failure, so that a filter shows both.
-            is_first = peer.logged_health is None and peer.health.state is Health.HEALTHY
+            is_first = peer.logged_health is None and peer.health.state is PeerHealth.HEALTHY
             peer.logged_health = peer.health.state
             level = LogLevel.INFO if is_first else LogLevel.WARNING
             status = "is reachable" if is_first else _HEALTH_TEXT[peer.health.state]
@@ -532,7 +536,7 @@ class Replicator:
         local_id = repair.missing_through_id if repair.missing_range else NO_ENTRY
         return max((local_id, *map(_get_missing_through_id, self._member_peers)))
 
-    def count_nodes_missing(self, last_id: EntryId) -> int:
+    def count_nodes_missing_entry(self, last_id: EntryId) -> int:
         """Return how many members lack `last_id` because their oldest segments are missing."""
         is_missing_here = self._state.repair.missing_through_id >= last_id
         lacking = (

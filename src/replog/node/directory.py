@@ -12,7 +12,7 @@ from typing import Final, Literal
 from msgspec import structs
 
 from replog.core.effects import StoreEpoch, StoreTailLoss
-from replog.core.errors import ConfigurationError, DiskFullError, StorageError
+from replog.core.errors import ConfigurationError, OutOfSpaceError, StorageError
 from replog.core.membership import Members
 from replog.core.types import NO_ENTRY, EntryId, Epoch, LogId, NodeId, Position, node_id_from_owner
 from replog.node.status import Role
@@ -189,10 +189,10 @@ class DataDirectory:
         Raises: as `update_state`.
         """
         members, state = self.log.members, self.state
-        if members is None or members.number == state.list_number:
+        if members is None or members.sequence_number == state.list_number:
             return
-        if members.number > state.list_number or not state.is_loss_unsettled:
-            self.update_state(membership_number=members.number)
+        if members.sequence_number > state.list_number or not state.is_loss_unsettled:
+            self.update_state(membership_number=members.sequence_number)
 
     def trim(self, first_id: EntryId) -> None:
         """Delete the segments before the one that holds `first_id`, and record that as a trim.
@@ -201,7 +201,7 @@ class DataDirectory:
         """
         start = self.log.trim_boundary(first_id)
         if start is not None and start.last_id:
-            with suppress(DiskFullError):  # On a full disk, delete the files first to free space.
+            with suppress(OutOfSpaceError):  # On a full disk, delete the files first to free space.
                 self.update_state(
                     trim_point=TrimPoint(start.last_id, start.epoch, start.hash.hex())
                 )
@@ -321,7 +321,7 @@ def _state_after_open(
         role=state.role if keeps_secondary_role else role.value,
         is_loss_unsettled=is_unsettled if may_lead else state.is_loss_unsettled,
         has_failover=has_failover or log.members is not None,
-        list_number=max(state.list_number, log.members.number if log.members else 0),
+        list_number=max(state.list_number, log.members.sequence_number if log.members else 0),
     )
 
 

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable
 
 from replog.core.effects import (
     AnswerAppend,
+    AppendPending,
     Effect,
     MakeVisible,
-    Pending,
     Persist,
     Send,
     StoreCommitId,
@@ -112,7 +112,7 @@ class EntryTrace:
                     )
                 case AnswerAppend(_, Stored(first_id, last_id)):
                     _log_step("answered", EntryId(first_id - 1), last_id)
-                case AnswerAppend(_, Pending(first_id, last_id)):
+                case AnswerAppend(_, AppendPending(first_id, last_id)):
                     _log_step("answered", EntryId(first_id - 1), last_id, suffix=" as pending")
                 case _:
                     pass

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from replog.core.consumers import Consumer, Consumers, FailedEntries
+from replog.core.consumers import Consumers, ConsumerState, FailedEntries
 from replog.core.errors import DamagedLogError
 from replog.core.types import EntryId
 from replog.storage.files import Filesystem, replace_file, to_storage_error
@@ -55,7 +55,7 @@ class OffsetSnapshot(msgspec.Struct, frozen=True):
             }
             for offset in self.offsets
         }
-        return msgspec.convert(fields, dict[str, Consumer])
+        return msgspec.convert(fields, dict[str, ConsumerState])
 
 
 class _ChecksummedSnapshot(msgspec.Struct, frozen=True):

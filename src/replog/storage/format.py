@@ -580,7 +580,10 @@ def membership_after(line: Header | Trailer, previous: Members | None) -> Member
         return line.members
     if line.members is None:
         return previous
-    number, before = line.members.number, 0 if previous is None else previous.number
+    number, before = (
+        line.members.sequence_number,
+        0 if previous is None else previous.sequence_number,
+    )
     first_id, first_before = (
         line.members.first_id,
         NO_ENTRY if previous is None else previous.first_id,

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from replog.core.errors import TrimmedError
+from replog.core.errors import EntriesTrimmedError
 from replog.core.topics import NO_TOPICS, Topics
 from replog.core.types import NO_ENTRY, EntryId
 from replog.storage.cache import SizedCache
@@ -104,7 +104,7 @@ class StoredKeys:
     ) -> tuple[tuple[EntryId, ...], bool]:
         """Return the ids at which an append's keys are stored, and whether the append is a retry.
 
-        See `replog.core.events.KeysConfirmed` for the meaning of both values.
+        See `replog.core.events.DuplicateKeysChecked` for the meaning of both values.
 
         Raises:
             DamagedLogError: the data needed to decide fails verification.
@@ -135,7 +135,7 @@ class StoredKeys:
 
         try:
             return match_stored_keys(keys, candidates, batch, is_stored)
-        except TrimmedError:  # a concurrent trim deleted a candidate, so retry without it
+        except EntriesTrimmedError:  # a concurrent trim deleted a candidate, so retry without it
             return self.confirm(keys=keys, messages=messages, candidates=candidates, topics=topics)
 
     def _batch_keys(self, entry_id: EntryId) -> tuple[range, BatchKeysLookup]:

@@ -106,7 +106,7 @@ def damage_with_known_end(
     before: Head, last_id: EntryId, name: str, offset: int, reason: str
 ) -> Damage:
     """Return a damaged range whose last id is known."""
-    return Damage(before, last_id, name, offset, reason, claimed_id=last_id)
+    return Damage(before, last_id, name, offset, reason, max_possibly_acked_id=last_id)
 
 
 def _chain_runs(

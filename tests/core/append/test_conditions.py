@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from replog.core import events as ev
-from replog.core.effects import FindTopic, Pending, RefusalReason, Refused, Stored
+from replog.core.effects import AppendPending, FindTopicLastId, RefusalReason, Refused, Stored
 from replog.core.events import RequestId
 from replog.core.types import EntryId, Tick
 from replog.core.write_concern import WriteConcern
@@ -96,10 +96,10 @@ def to(world: World, topic: str, text: str = "x", *, expect: int | None = None, 
     return world.append(text, topics=(topic,), expect=expect, **options)
 
 
-def take_lookups(world: World) -> list[FindTopic]:
+def take_lookups(world: World) -> list[FindTopicLastId]:
     """Remove and return the leader's pending topic lookups, as if they hung."""
     reading = world.nodes[0].reading
-    taken = [job for job in reading if isinstance(job, FindTopic)]
+    taken = [job for job in reading if isinstance(job, FindTopicLastId)]
     for job in taken:
         reading.remove(job)
     return taken
@@ -175,7 +175,7 @@ def test_failed_topic_lookup_refuses_only_appends_with_that_condition() -> None:
     requested, other_lookup = take_lookups(world)
     world.nodes[0].reading.append(other_lookup)
     problem = "it is being made; nothing was stored"
-    world.step(0, ev.TopicFound("a", None, requested.generation, problem))
+    world.step(0, ev.TopicLastIdFound("a", None, requested.generation, problem))
     refused = world.outcome(waits)
     assert refused == Refused(RefusalReason.NOT_READY, "it is being made; nothing was stored")
     assert isinstance(outcome(world, other), Stored)
@@ -227,7 +227,9 @@ def test_acks_of_a_stored_entry_can_be_awaited_later() -> None:
     assert world.outcome(met) == Stored(EntryId(1), EntryId(1), 2, 3)
     assert isinstance(world.outcome(younger), Stored), "a wait for an old entry blocks no append"
     world.run(10)
-    assert world.outcome(late) == Pending(EntryId(2), EntryId(2), 3, ("http://m", "http://s1"))
+    assert world.outcome(late) == AppendPending(
+        EntryId(2), EntryId(2), 3, ("http://m", "http://s1")
+    )
     assert world.outcome(waits) is None
     world.unreachable = set()
     world.run(300)

@@ -40,8 +40,8 @@ DiskJob = do.Persist | do.PersistBatches | do.StoreEpoch | do.TruncateLog | do.R
 ReadJob = (
     do.FindHeads
     | do.LoadKeys
-    | do.ConfirmKeys
-    | do.FindTopic
+    | do.CheckDuplicateKeys
+    | do.FindTopicLastId
     | do.SendBatches
     | do.AnswerProbe
     | do.AnswerFetch
@@ -110,7 +110,7 @@ def new_master(
         node_id=disk.node_id,
         incarnation=NO_INCARNATION,
         log_id=disk.log_id,
-        fresh_log_id=LogId("log"),
+        new_log_id=LogId("log"),
         epoch=disk.epoch,
         epoch_owner=disk.owner,
         head=disk.good_head,
@@ -342,7 +342,7 @@ class World:
                     node.jobs.append(effect)
                 case do.StoreLogId(log_id):
                     disk.log_id = LogId(log_id)
-                case do.StoreMembers(urls):
+                case do.StoreMemberUrls(urls):
                     disk.members = urls
                 case do.StoreTailLoss():
                     disk.record_tail_loss(effect)
@@ -418,7 +418,7 @@ class World:
 
     def _do_read(self, number: int, job: ReadJob) -> None:
         disk = self.nodes[number].disk
-        if isinstance(job, do.LoadKeys | do.ConfirmKeys | do.FindTopic):
+        if isinstance(job, do.LoadKeys | do.CheckDuplicateKeys | do.FindTopicLastId):
             self.step(number, *disk.look_up(job))
             return
         wire = self.wires.get(job.link)

@@ -108,7 +108,7 @@ def test_members_can_be_added_and_removed_through_any_node(request, master, newc
     )
     response = call_members(target_node, "DELETE", f"/members?node={newcomer.url}")
     assert (response.status, len(urls(response))) == (200, 3)
-    assert master.node.membership.number == 3
+    assert master.node.membership.sequence_number == 3
 
 
 def test_slow_membership_change_returns_202(master, newcomer):

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from replog.core.failure_detector import Health as PeerHealth
+from replog.core.failure_detector import PeerHealth
 from replog.core.progress import LinkState
 from replog.core.state import LinkPhase
 from replog.http.app import create_app

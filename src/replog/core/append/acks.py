@@ -12,9 +12,9 @@ from replog.core.append.leader_view import LeaderView
 from replog.core.append.request import Append
 from replog.core.effects import (
     AnswerAppend,
+    AppendPending,
     Effect,
     InDoubtReason,
-    Pending,
     Stored,
 )
 from replog.core.events import (
@@ -74,7 +74,7 @@ class AckTracker:
             if missing_id is None:
                 missing_id = self._replicas.missing_through_id
             if last_id <= missing_id:
-                acks -= self._replicas.count_nodes_missing(last_id)
+                acks -= self._replicas.count_nodes_missing_entry(last_id)
                 # Nodes whose oldest segments are missing do not count until they refetch them.
                 if acks < min(append.required_copies, nodes):
                     still_waiting.append(append)
@@ -85,7 +85,7 @@ class AckTracker:
             self.add(append)
 
     def expire_timed_out(self, out: list[Effect]) -> None:
-        """Respond with `Pending` to the appends whose timeout has passed."""
+        """Respond with `AppendPending` to the appends whose timeout has passed."""
         state = self._state
         # With other voters, a commit may never come. An append can then time out as soon as it is
         # written, even if it is not durable yet.
@@ -118,16 +118,18 @@ class AckTracker:
             append.is_replayed,
         )
         out.append(
-            AnswerAppend(append.event.request, Pending(*entries, in_doubt_reason=in_doubt_reason))
+            AnswerAppend(
+                append.event.request, AppendPending(*entries, in_doubt_reason=in_doubt_reason)
+            )
         )
 
-    def release_if_deposed(self, out: list[Effect]) -> None:
-        """Respond with `Pending` to all waiting appends if another leader has replaced this one."""
+    def respond_pending_if_deposed(self, out: list[Effect]) -> None:
+        """Respond with `AppendPending` to all waiting appends if this leader was replaced."""
         if self._waiters.waiting and self._leader.deposed_refusal():
             self.respond_pending_to_all(out)
 
     def respond_pending_to_all(self, out: list[Effect]) -> None:
-        """Respond with `Pending` to every waiting append."""
+        """Respond with `AppendPending` to every waiting append."""
         for append in self._waiters.pop_all():
             self.respond_pending(append, out)
 

@@ -89,7 +89,9 @@ class Batcher:
                 failed[topic] = topic_last_id
         return failed
 
-    def take_failed_conditions(self, last_id: EntryId, first_id: EntryId) -> Iterator[Append]:
+    def take_appends_with_unmet_conditions(
+        self, last_id: EntryId, first_id: EntryId
+    ) -> Iterator[Append]:
         """Pop appends from the front of the queue while their preconditions fail or are unknown.
 
         No batch may be in flight, so that `last_id` is the durable end of the log. A condition on

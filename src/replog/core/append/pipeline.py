@@ -27,9 +27,9 @@ from replog.core.append.request import Append
 from replog.core.consumers import NO_CONSUMER_CHANGES
 from replog.core.effects import (
     AnswerAppend,
-    ConfirmKeys,
+    CheckDuplicateKeys,
     Effect,
-    FindTopic,
+    FindTopicLastId,
     InDoubtReason,
     LoadKeys,
     Persist,
@@ -39,10 +39,10 @@ from replog.core.effects import (
 from replog.core.events import (
     AckWaitRequested,
     AppendRequested,
-    KeysConfirmed,
+    DuplicateKeysChecked,
     KeysLoaded,
     RequestId,
-    TopicFound,
+    TopicLastIdFound,
 )
 from replog.core.replication import Replicator
 from replog.core.state import RaftState
@@ -66,7 +66,9 @@ _REASONS_ALLOWING_KEY_LOOKUP = frozenset({RefusalReason.NO_QUORUM, RefusalReason
 """Refusal reasons under which the leader can still look up idempotency keys in its log."""
 
 
-def _refusal_before_lookup(refusal: Refused | None, keys: tuple[str | None, ...]) -> Refused | None:
+def _refusal_unless_possible_duplicate(
+    refusal: Refused | None, keys: tuple[str | None, ...]
+) -> Refused | None:
     """Return the refusal for an append, or None if its idempotency keys should be looked up.
 
     A leader that is only unable to write still recognises retries of stored appends.
@@ -126,7 +128,7 @@ class AppendPipeline:
             copies = self.required_copies(event.concern)
             if copies is None or refusal is not None:
                 copies = self._required_copies_or_refuse(
-                    event, _refusal_before_lookup(refusal, event.keys), out
+                    event, _refusal_unless_possible_duplicate(refusal, event.keys), out
                 )
                 if copies is None:
                     continue
@@ -151,12 +153,12 @@ class AppendPipeline:
         self._lookups[AppendLookup.TOPIC_LAST_ID][append.event.request] = append
         last_id, generation = self._state.durable_head.last_id, self._key_window.generation
         out += [
-            FindTopic(topic, last_id, generation)
+            FindTopicLastId(topic, last_id, generation)
             for topic in unknown
             if last_ids.start_lookup(topic)
         ]
 
-    def handle_topic_found(self, event: TopicFound, out: list[Effect]) -> None:
+    def handle_topic_last_id_found(self, event: TopicLastIdFound, out: list[Effect]) -> None:
         """Queue or refuse the appends that waited for this topic's last id."""
         if event.generation != self._key_window.generation:
             return  # The log has changed since this lookup began.
@@ -180,7 +182,7 @@ class AppendPipeline:
             out.append(AnswerAppend(request, refused))
             self._release_keys(append, out)
 
-    def handle_ack_wait(self, event: AckWaitRequested, out: list[Effect]) -> None:
+    def handle_ack_wait_request(self, event: AckWaitRequested, out: list[Effect]) -> None:
         """Make a client wait until a stored entry meets its write concern."""
         refused = self._leader.deposed_refusal()  # the new leader's log is unknown here
         missing_id = self._state.repair.missing_through_id
@@ -254,7 +256,7 @@ class AppendPipeline:
             return
         self._lookups[AppendLookup.DUPLICATE_CHECK][event.request] = append
         fields = event.messages, event.keys, candidates, window.generation, event.topics
-        out.append(ConfirmKeys(event.request, *fields))
+        out.append(CheckDuplicateKeys(event.request, *fields))
 
     def _load_keys_or_refuse(self, out: list[Effect]) -> None:
         """Load the recent idempotency keys, or refuse the waiting appends if that is impossible."""
@@ -270,10 +272,10 @@ class AppendPipeline:
     def _refuse_key_window_waiters(self, refused: Refused, out: list[Effect]) -> None:
         out += [
             AnswerAppend(request, refused)
-            for request in self._take_lookups(AppendLookup.KEY_WINDOW)
+            for request in self._take_lookup_waiters(AppendLookup.KEY_WINDOW)
         ]
 
-    def _take_lookups(self, lookup: AppendLookup) -> dict[RequestId, Append]:
+    def _take_lookup_waiters(self, lookup: AppendLookup) -> dict[RequestId, Append]:
         taken, self._lookups[lookup] = self._lookups[lookup], {}
         return taken
 
@@ -298,10 +300,10 @@ class AppendPipeline:
                 self._refuse_key_window_waiters(key_lookup_refusal(event.problem), out)
             return
         self._key_window.load(event.keys)
-        for append in self._take_lookups(AppendLookup.KEY_WINDOW).values():
+        for append in self._take_lookup_waiters(AppendLookup.KEY_WINDOW).values():
             self._retry_deduplication(append, out)
 
-    def handle_keys_confirmed(self, event: KeysConfirmed, out: list[Effect]) -> None:
+    def handle_duplicate_keys_checked(self, event: DuplicateKeysChecked, out: list[Effect]) -> None:
         """Return the original ids for a duplicate, refuse a reused key, or queue a new append."""
         if event.generation != self._key_window.generation:
             return  # The log has changed since this lookup began.
@@ -350,7 +352,9 @@ class AppendPipeline:
                 self._retry_deduplication(duplicate, out)
 
     def _retry_deduplication(self, append: Append, out: list[Effect]) -> None:
-        refused = _refusal_before_lookup(self._leader.append_refusal(), append.event.keys)
+        refused = _refusal_unless_possible_duplicate(
+            self._leader.append_refusal(), append.event.keys
+        )
         if refused is None:
             self._deduplicate_and_enqueue(append, out)
         else:
@@ -409,7 +413,7 @@ class AppendPipeline:
         state.is_persisting = True
         if not state.has_batch_in_epoch:
             state.has_batch_in_epoch = True
-            self._replicas.rematch_followers_ahead(out)
+            self._replicas.restart_matching_for_longer_logs(out)
         first_id = EntryId(state.durable_head.last_id + 1)
         messages, offsets = batcher.form_batch(first_id, self._log_start_id), self._leader.offsets
         persist = Persist(
@@ -436,7 +440,7 @@ class AppendPipeline:
     def _refuse_failed_conditions(self, out: list[Effect]) -> None:
         """Refuse the appends at the front of the queue whose preconditions fail."""
         last_id, log_start_id = self._state.durable_head.last_id, self._log_start_id
-        for append in self._batcher.take_failed_conditions(last_id, log_start_id):
+        for append in self._batcher.take_appends_with_unmet_conditions(last_id, log_start_id):
             request = append.event.request
             if (topic := append.find_trimmed_topic(log_start_id)) is not None:
                 out.append(AnswerAppend(request, trimmed_refusal(append, topic, log_start_id)))
@@ -490,7 +494,7 @@ class AppendPipeline:
         return not has_unstored and self.acks.is_idle
 
     @property
-    def will_persist(self) -> bool:
+    def has_storable_append(self) -> bool:
         """Whether a queued append can be stored, so that another batch follows at once."""
         if not self._batcher.queue or self._leader.append_refusal() is not None:
             return False
@@ -501,10 +505,10 @@ class AppendPipeline:
         """Clear the key and topic caches after the log changed, and recheck the waiting appends."""
         self._key_window.reset()
         self._batcher.topic_last_ids.clear()
-        self._batcher.queue.update(self._take_lookups(AppendLookup.TOPIC_LAST_ID))
+        self._batcher.queue.update(self._take_lookup_waiters(AppendLookup.TOPIC_LAST_ID))
         to_recheck = [
             *self._batcher.take_appends_with_keys(),
-            *self._take_lookups(AppendLookup.DUPLICATE_CHECK).values(),
+            *self._take_lookup_waiters(AppendLookup.DUPLICATE_CHECK).values(),
         ]
         self._lookups[AppendLookup.KEY_WINDOW].update(
             (waiter.event.request, waiter) for waiter in to_recheck
@@ -566,7 +570,7 @@ class AppendPipeline:
     # --- shutdown -----------------------------------------------------------------------
 
     def stop(self, out: list[Effect]) -> None:
-        """Respond to all waiting appends: `Pending` if they are stored, otherwise `Refused`.
+        """Respond to all waiting appends: `AppendPending` if they are stored, otherwise `Refused`.
 
         The batch in flight, and retries that wait for its keys, get `SHUTDOWN_DISK_WAIT` to finish.
         """
@@ -579,6 +583,6 @@ class AppendPipeline:
         self._deferred_refusals.clear()
         self._refuse_key_window_waiters(refused, out)
         for lookup in (AppendLookup.DUPLICATE_CHECK, AppendLookup.TOPIC_LAST_ID):
-            for request, append in self._take_lookups(lookup).items():
+            for request, append in self._take_lookup_waiters(lookup).items():
                 out.append(AnswerAppend(request, refused))
                 self._release_keys(append, out)

@@ -515,7 +515,7 @@ def append_response(outcome: AppendOutcome, request: AppendRequest, node: Node) 
     """Translate the outcome of an append into its HTTP response."""
     if isinstance(outcome, Refused):
         return problem_response(refusal_to_problem(outcome))
-    if isinstance(outcome, effects.Pending) and outcome.in_doubt_reason is not None:
+    if isinstance(outcome, effects.AppendPending) and outcome.in_doubt_reason is not None:
         return problem_response(_unknown_outcome_problem(outcome, outcome.in_doubt_reason, node))
     body = msgspec.json.encode(_response_body(outcome, request))
     if isinstance(outcome, effects.Stored):
@@ -536,19 +536,19 @@ def _response_headers(size: int, acks: tuple[int, int] | None, is_replayed: bool
 
 
 def _response_body(
-    outcome: effects.Stored | effects.Pending, request: AppendRequest
+    outcome: effects.Stored | effects.AppendPending, request: AppendRequest
 ) -> Appended | AppendedBatch:
     """Return the response body for an append that was stored."""
     first, last = outcome.first_id, outcome.last_id
     if request.is_batch:
         if isinstance(outcome, effects.Stored):
             return AppendedBatch(first, last, last - first + 1)
-        return PendingBatch(first, last, last - first + 1, outcome.required, outcome.acks)
+        return PendingBatch(first, last, last - first + 1, outcome.required_copies, outcome.acks)
     topic = request.topics[0] if request.topics else None
     entry = Entry(first, msgspec.Raw(request.messages[0]), topic or UNSET)
     if isinstance(outcome, effects.Stored):
         return Appended(entry)
-    return Pending(entry, outcome.required, outcome.acks)
+    return Pending(entry, outcome.required_copies, outcome.acks)
 
 
 _IN_DOUBT_DESCRIPTIONS = {
@@ -560,7 +560,7 @@ _IN_DOUBT_DESCRIPTIONS = {
 
 
 def _unknown_outcome_problem(
-    outcome: effects.Pending, reason: InDoubtReason, node: Node
+    outcome: effects.AppendPending, reason: InDoubtReason, node: Node
 ) -> ProblemDetails:
     """Return the `outcome-unknown` error, which tells the client how to check the append."""
     if node.has_failover or reason is InDoubtReason.NOT_COMMITTED:

@@ -374,7 +374,7 @@ def members_view(node: Node) -> MembersView:
     committed = node.committed_members
     is_committed = committed is not None and committed.nodes == membership.nodes
     return MembersView(
-        membership.number, tuple(rows), is_committed if node.role is Role.MASTER else None
+        membership.sequence_number, tuple(rows), is_committed if node.role is Role.MASTER else None
     )
 
 

@@ -20,7 +20,7 @@ from typing import Final
 
 from starlette.types import Message, Receive, Scope, Send
 
-from replog.core.errors import DamagedLogError, StorageError, TrimmedError
+from replog.core.errors import DamagedLogError, EntriesTrimmedError, StorageError
 from replog.core.types import NO_ENTRY, EntryId
 from replog.http.api_schema import (
     Parameters,
@@ -528,7 +528,7 @@ class StreamRoutes:
                     del body  # An idle subscriber must not keep its last chunk.
         except ReadInterruptedError:
             pass
-        except TrimmedError as error:
+        except EntriesTrimmedError as error:
             log.info("closing a subscriber's stream at entry %d: %s", next_id, error)
             reason, next_id = StreamEndReason.TRIMMED, error.first_id
         except StorageError as error:
