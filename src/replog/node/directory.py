@@ -76,7 +76,7 @@ class DataDirectory:
         return self.role is Role.MASTER and self.state.role == Role.SECONDARY.value
 
     def should_apply_one_time_flag(self, flag: OneTimeFlag) -> bool:
-        """Return whether the flag was passed and has not been applied by an earlier start."""
+        """Return whether a command-line flag was passed and no earlier start has applied it."""
         return flag in self.passed_flags and flag not in self.already_applied_flags
 
     def with_current_url_scheme(self, members: Members | None) -> Members | None:
@@ -104,7 +104,9 @@ class DataDirectory:
         return structs.replace(members, nodes=tuple(nodes))
 
     def store_epoch(self, effect: StoreEpoch) -> None:
-        """Store an epoch and its vote. If this node leads it, mark the one-time flags as applied.
+        """Store an epoch and this node's vote in it.
+
+        If this node leads the epoch, also record that --take-over and --accept-loss were applied.
 
         Raises: as `update_state`.
         """
@@ -146,7 +148,7 @@ class DataDirectory:
     ) -> None:
         """Update node.json durably. An argument that is None leaves its field unchanged.
 
-        Without failover, accepting another master's epoch clears the flag for a lost tail (R8).
+        Without failover, accepting another master's epoch clears the flag for a lost tail.
         With failover, the flag stays set until that master has sent all entries.
 
         Raises: as `store_node_state`.
@@ -301,7 +303,7 @@ def open_directory(
 def _state_after_open(
     state: StoredNodeState, log: Log, role: Role, *, has_failover: bool, accept_loss: bool
 ) -> StoredNodeState:
-    """Return the state to store for a newly opened log, before any repair starts (R8).
+    """Return the state to store for a newly opened log, before any repair starts.
 
     Otherwise, after a repair and a restart, the log would look intact although an unreachable node
     may still have more of the lost entries.
@@ -326,7 +328,7 @@ def _state_after_open(
 
 
 def _one_time_flags(role: Role, *, take_over: bool, accept_loss: bool) -> tuple[OneTimeFlag, ...]:
-    """Return the one-time flags that were passed. They do not apply to a secondary."""
+    """Return which of --take-over and --accept-loss were passed. A secondary ignores both."""
     flags: dict[OneTimeFlag, bool] = {"take-over": take_over, "accept-loss": accept_loss}
     return tuple(flag for flag, is_passed in flags.items() if is_passed and role is Role.MASTER)
 
@@ -381,7 +383,8 @@ def _load_or_create_state(
     if state is None:
         state = StoredNodeState(node_id=new_id())
         store_node_state(filesystem, state_path(path), state)
-    # A node that already opened its own epoch is continuing a take-over from an earlier start.
+    # If the stored epoch is this node's own, the node is resuming a take-over that began before a
+    # restart.
     is_foreign_epoch = (
         state.epoch_owner is None or node_id_from_owner(state.epoch_owner) != state.node_id
     )

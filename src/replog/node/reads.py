@@ -32,7 +32,7 @@ class CommitWatcher:
 
     Attributes:
         visible_id: the highest id that readers of this node can see. It decreases only while
-            corruption hides entries that were visible (R13).
+            corruption hides entries that were visible.
     """
 
     def __init__(self) -> None:
@@ -89,7 +89,7 @@ class AsyncLogReader:
         """Yield the lines of the entries from `first` to `last` in order, in chunks.
 
         Raises:
-            DamagedLogError: part of the range is corrupt (R13). The chunks yielded are intact.
+            DamagedLogError: part of the range is corrupt. The chunks yielded are intact.
             ReadInterruptedError: the node stopped before the end of the range.
         """
         reader = self._disk_log.reader(first, last)

@@ -64,7 +64,12 @@ class _ChecksummedSnapshot(msgspec.Struct, frozen=True):
 
 
 def store_offsets(filesystem: Filesystem, directory: str, snapshot: OffsetSnapshot) -> None:
-    """Replace the file durably; a log without consumers needs none. Raises: StorageError."""
+    """Write the consumer offsets to the backup's `consumers.json`, durably.
+
+    A log without consumers needs no such file.
+
+    Raises: StorageError.
+    """
     path, data = join(directory, OFFSETS_FILE_NAME), msgspec.json.encode(snapshot)
     content = msgspec.json.encode(_ChecksummedSnapshot(msgspec.Raw(data), sha256(data).hexdigest()))
     try:
@@ -75,7 +80,7 @@ def store_offsets(filesystem: Filesystem, directory: str, snapshot: OffsetSnapsh
 
 
 def load_offsets(filesystem: Filesystem, directory: str) -> OffsetSnapshot | None:
-    """Return the snapshot if there is one. Raises: DamagedLogError, StorageError."""
+    """Return the backup's consumer offsets, if any. Raises: DamagedLogError, StorageError."""
     path = join(directory, OFFSETS_FILE_NAME)
     try:
         if not filesystem.exists(path):

@@ -77,7 +77,7 @@ class EntryMetadata:
         self._common_fields = b',"time":"%b"' % origin.time.encode() if fields.time else b""
         """The fields that are the same in every entry."""
         self._authors = origin.authors if fields.by else ()
-        """The author of each run of entries; empty if all entries have the same author."""
+        """The author of each range of consecutive entries; empty if they all have one author."""
         if len(self._authors) == 1 and self._authors[0][0] == origin.first:
             self._common_fields += _encode_author_field(self._authors[0][1])
             self._authors = ()

@@ -162,7 +162,7 @@ _TOPICS_FROM_FIELD = b',"topics_from":%d'
 _SEAL_FIELD = b',"seal":true'
 _MEMBERS_FIELD = b',"must":{"members":'
 _MEMBERSHIP_PREFIX = _MEMBERS_FIELD + b'{"number":'
-"""Marks the start of a membership. It cannot occur in a message, where quotes are escaped."""
+"""Start of a stored membership. It cannot occur in a message, where quotes are escaped."""
 
 _LOG_ID_PATTERN = re.compile(r"[0-9A-Za-z._:-]{1,64}")
 _TRAILER_FIXED_FIELDS = frozenset(("first", "last", "epoch", "commit", "time", "prev", "hash"))
@@ -177,7 +177,7 @@ NO_KEYS: Mapping[EntryId, str] = MappingProxyType({})
 """Shared empty mapping for batches without idempotency keys."""
 
 _encode_json = msgspec.json.Encoder().encode
-# Sorts the names by their UTF-8.
+# This encoder sorts the topic names by their UTF-8 bytes.
 _encode_topics = msgspec.json.Encoder(order="deterministic").encode
 _decode_plain_keys = msgspec.json.Decoder(dict[EntryId, str]).decode
 _validate_json_syntax = msgspec.json.Decoder(msgspec.Raw).decode
@@ -451,7 +451,7 @@ def without_keys_and_topics(line: bytes) -> bytes:
 def parse_plain_keys_and_topics(
     encoded: bytes | None, *, first: int, last: int
 ) -> tuple[Mapping[EntryId, str], bytes] | None:
-    """Split a group captured by `PLAIN_TRAILER_PATTERN` into parsed keys and still encoded topics.
+    """Split a group captured by `PLAIN_TRAILER_PATTERN` into keys and encoded topics.
 
     Returns None if the group is invalid, not canonical or not plain ASCII. The caller must then use
     `parse_trailer`.
@@ -460,7 +460,7 @@ def parse_plain_keys_and_topics(
         return NO_KEYS, b""
     if b"\\" in encoded or not encoded.isascii():
         return None
-    offset = encoded.find(_TOPICS_FIELD[1:])  # cannot match in a key: nothing here is escaped
+    offset = encoded.find(_TOPICS_FIELD[1:])  # a key here has no quotes, so it cannot match
     topics = b"" if offset == -1 else encoded[offset + len(_TOPICS_FIELD) - 1 :]
     if topics and not _is_json(topics):
         return None
@@ -498,7 +498,8 @@ def parse_topics(encoded: bytes, first: int, last: int) -> Topics:
     except msgspec.DecodeError:
         return NO_TOPICS
     ids = list(chain.from_iterable(topics.values()))
-    # The decoder hides a repeated name. Quotes only delimit names, unless some are escaped.
+    # The decoder silently drops duplicate topic names, so detect them by counting quotes. Each name
+    # has exactly two, unless some quotes are escaped.
     has_each_once = encoded.count(b'"') == 2 * len(topics) or b"\\" in encoded
     are_topics = (
         bool(ids)
@@ -521,7 +522,7 @@ def parse_topics(encoded: bytes, first: int, last: int) -> Topics:
 
 
 def parse_origin(line: bytes) -> BatchOrigin:
-    """Parse the `BatchOrigin` of a trailer line. An invalid author or salt omits both."""
+    """Parse a trailer's time, author and salt. If the author or salt is invalid, omit both."""
     try:
         return _decode_origin(line)["batch"]
     except msgspec.ValidationError:
@@ -569,7 +570,7 @@ def parse_header(line: bytes) -> Header:
 
 
 def membership_after(line: Header | Trailer, previous: Members | None) -> Members | None:
-    """Return the membership in effect after `line`, given the one `previous` before it.
+    """Return the membership in effect after `line`. `previous` was in effect before it.
 
     Raises:
         MalformedLineError: the membership in the line cannot follow `previous`.
@@ -704,7 +705,9 @@ def _is_number(name: str) -> bool:
 def _parse_required_fields(
     optional_fields: Mapping[str, object], rest: bytes
 ) -> tuple[tuple[str, ...], Members | None]:
-    """Return the unknown field names under "must", and the membership if there is one.
+    """Parse a line's "must" object, which holds the fields that a reader must understand.
+
+    Return the names of the unknown fields, and the membership if there is one.
 
     A membership that is not in canonical form counts as an unknown field.
     """

@@ -56,7 +56,7 @@ class BatchKeysLookup:
             self._last_ids = {keys[entry_id]: entry_id for entry_id in ids}
 
     def ids_of(self, key: str) -> tuple[EntryId, ...]:
-        """Return the first and the last id with `key`: two ids, one id, or none."""
+        """Return the ids of the first and last entries with `key`, without duplicates."""
         if key not in self._first_ids:
             return ()
         first_id, last_id = self._first_ids[key], self._last_ids[key]
@@ -135,7 +135,7 @@ class StoredKeys:
 
         try:
             return match_stored_keys(keys, candidates, batch, is_stored)
-        except EntriesTrimmedError:  # a concurrent trim deleted a candidate, so retry without it
+        except EntriesTrimmedError:  # a concurrent trim deleted a match, so retry without it
             return self.confirm(keys=keys, messages=messages, candidates=candidates, topics=topics)
 
     def _batch_keys(self, entry_id: EntryId) -> tuple[range, BatchKeysLookup]:
@@ -258,7 +258,7 @@ def match_stored_keys(
     keyed_entries = (
         (EntryId(first_id + position), key) for position, key in enumerate(keys) if key is not None
     )
-    # Check the keys too: an equal message next to the known entry may be another client's.
+    # Compare the keys too, because another client may have appended an identical message.
     return stored_ids, is_same and all(
         batch_keys(id_).by_id.get(id_) == key for id_, key in keyed_entries
     )

@@ -76,7 +76,7 @@ class ValidRun:
 
 @dataclass(frozen=True, slots=True)
 class FileScan:
-    """The valid runs of a file in order, and the position of each fault."""
+    """The runs of consecutive valid batches in a file, and the position of each fault."""
 
     runs: tuple[ValidRun, ...]
     faults: tuple[BadRange, ...]
@@ -189,7 +189,7 @@ def _read_last_batch(file: File, segment_file: SegmentFile) -> Trailer | None:
     while True:
         tail = file.read_at(max(0, segment_file.size - size), min(segment_file.size, size))
         start = tail.rfind(b'{"id":%d,' % trailer.first_id)
-        if trailer.last_id < trailer.first_id:  # an empty batch that seals an aged segment
+        if trailer.last_id < trailer.first_id:  # an empty batch that sealed the segment by age
             start = tail.rfind(NEWLINE_AND_TRAILER_PREFIX) + 1
         is_first_batch = start != -1 and tail.find(NEWLINE_AND_TRAILER_PREFIX, 0, start) == -1
         if trailer.first_id == segment_file.first_id and is_first_batch:

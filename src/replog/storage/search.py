@@ -32,7 +32,7 @@ from replog.storage.lookup import batches_at, parse_errors_as_damage
 from replog.storage.segment_set import SegmentSet
 
 SCAN_BYTES: Final = 512 * 1024
-"""One step reads this much, or one batch if that is larger. It holds the GIL for about 1 ms."""
+"""A scan step reads this much, or one batch if larger. It holds the GIL for about 1 ms."""
 
 SKIP_AHEAD_MATCHES_MAX: Final = 100
 """After this many matches in one step, it is faster to test each line than to skip ahead."""
@@ -52,7 +52,7 @@ _decode_entries = msgspec.json.Decoder(_Entry).decode_lines
 
 @dataclass(frozen=True, slots=True)
 class SearchFilter:
-    """The conditions that an entry must meet. None is no condition.
+    """The conditions that an entry must meet. A field that is None matches every entry.
 
     Attributes:
         by: the name of the token that appended the entry.
@@ -108,7 +108,7 @@ def scan(
 
 
 def entry_ids(lines: bytes) -> Sequence[EntryId]:
-    """Return the ids of ascending entry lines."""
+    """Return the ids of entry lines that are sorted by id."""
     if lines:
         consecutive = range(_id_at(lines, 0), last_entry_id(lines) + 1)
         if len(consecutive) == lines.count(ENTRY_END):
@@ -117,13 +117,13 @@ def entry_ids(lines: bytes) -> Sequence[EntryId]:
 
 
 def lines_between(lines: bytes, first: EntryId, last: EntryId) -> bytes:
-    """Return those of the ascending entry lines whose ids are from `first` to `last`."""
+    """Return the lines with ids from `first` to `last`. The lines must be sorted by id."""
     offsets, key = range(len(lines)), partial(_id_at, lines)
     return lines[bisect_left(offsets, first, key=key) : bisect_right(offsets, last, key=key)]
 
 
 def lines_with_ids(lines: bytes, ids: Sequence[EntryId]) -> bytes:
-    """Return those of the ascending entry lines that have one of `ids`."""
+    """Return the lines whose id is in `ids`. The lines must be sorted by id."""
     return b"".join(compress(BytesIO(lines), map(set(ids).__contains__, entry_ids(lines))))
 
 
@@ -168,7 +168,7 @@ def _filter_by_text_ignoring_case(lines: bytes, text: str) -> bytes:
     folded = text.casefold()
     encoded = encode_message(folded)[1:-1]
     non_ascii = "" if lines.isascii() else lines.translate(None, _ASCII_BYTE_VALUES).decode()
-    if non_ascii == non_ascii.casefold():  # Then `lower` folds the lines, and is ten times faster.
+    if non_ascii == non_ascii.casefold():  # `lower` suffices here, and is ten times faster.
         lowered = lines.lower()
         found = _lines_containing(encoded, lines, searched=lowered)
         if not found or not _may_be_false_match(encoded, lowered):
@@ -179,7 +179,10 @@ def _filter_by_text_ignoring_case(lines: bytes, text: str) -> bytes:
 
 
 def _lines_containing(encoded: bytes, lines: bytes, *, searched: bytes) -> bytes:
-    """Return the lines for which `searched`, which has the same offsets, contains `encoded`."""
+    """Return the lines that contain `encoded`.
+
+    The search runs on `searched`, which is `lines` or a case-folded copy with the same offsets.
+    """
     matches, stop = list[bytes](), 0
     while len(matches) < SKIP_AHEAD_MATCHES_MAX:
         if (index := searched.find(encoded, stop)) == -1:

@@ -219,7 +219,7 @@ def _gap_between(
 
 
 def _position_after(last: ValidRun | None, log_start: BatchBoundary) -> tuple[str, int]:
-    """Return the file name and offset where the batch after the run `last` belongs."""
+    """Return the file name and offset at which the batch after the valid run `last` starts."""
     if last is not None and (last.stop.offset < last.file.size or not last.seals_segment):
         return last.file.name, last.stop.offset
     end = last.stop if last else log_start
@@ -300,7 +300,7 @@ def survey_log(
 def _log_start_boundary(
     disk: DataFiles, files: Sequence[SegmentFile], log_id: LogId
 ) -> BatchBoundary:
-    """Return the boundary at the log start.
+    """Return the batch boundary before the first stored entry.
 
     If older segments were deleted, the header of the first remaining one anchors the hash chain.
     """

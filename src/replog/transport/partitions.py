@@ -1,4 +1,4 @@
-"""Simulated network partitions, for the lesson of `replog up --lab`.
+"""Simulated network partitions, for the teaching lab (`replog up --lab`).
 
 A partitioned connection silently drops all data. Each node applies this to the connections that it
 opened. The lesson notifies both sides of a partition, so that covers every connection.
