@@ -143,6 +143,7 @@ class AppendIndex:
             if logical.log_position and logical.acknowledged_at != inf
             for append in ((logical.first_attempt,) if not logical.retries else logical.attempts)
             if append.returned is not None and append.outcome in {"ok", "pending"}
-            if append.first_id == logical.log_position  # a wrong id is reported elsewhere
+            # `check_appends` reports responses with a wrong id.
+            if append.first_id == logical.log_position
         ]
         return sorted(acknowledgements, key=attrgetter("returned"))

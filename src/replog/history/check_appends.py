@@ -129,7 +129,8 @@ def _check_reported_ids(
 def _check_real_time_order(
     appends: AppendIndex, line_number: Callable[[AppendRecord], int], master_wiped_at: float
 ) -> Iterator[HistoryFinding]:
-    """Yield a finding for each append stored before one that was acknowledged before it was sent.
+    """Yield a finding for each violation of real-time order: if append A was acknowledged before
+    append B was sent, A must precede B in the log.
 
     Acknowledgements from before `master_wiped_at` are ignored, because those appends may have been
     lost and stored again.

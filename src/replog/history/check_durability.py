@@ -1,4 +1,4 @@
-"""Check that each append is on at least `w` disks, and that all disks end up identical.
+"""Check that each acknowledged append is on at least `w` disks, and that all disks converge.
 
 PURE.
 """

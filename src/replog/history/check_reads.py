@@ -237,7 +237,7 @@ def check_freshness(
 
 
 class _ReadLowerBounds:
-    """The lowest last id that a node's next read may return, and the fault that last reset it."""
+    """The ids that a node's next read must reach, and when data loss last reset them."""
 
     __slots__ = ("acknowledged_id", "acknowledged_since", "visible_id", "visible_since")
 

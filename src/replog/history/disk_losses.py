@@ -53,7 +53,7 @@ class DataLosses:
                 self._since[node].append(since)
 
     def has_loss(self, node: str) -> bool:
-        """Return whether `node` ever had a loss."""
+        """Return whether any fault may have destroyed data on `node`."""
         return bool(self._times[node])
 
     def wiped_at(self, node: str) -> float:

@@ -47,7 +47,7 @@ FORWARDING_OPT_IN_HEADER: Final = Parameter(
 )
 
 FORWARDED_APPENDS_MAX: Final = 1000
-"""The limit on forwarded appends per write concern.
+"""The maximum number of forwarded appends in flight, counted separately per write concern.
 
 Each one occupies a connection to the master.
 """
@@ -272,7 +272,9 @@ class Forwarder:
         except HttpError:
             if local_response is None:
                 raise
-            return local_response  # `overloaded` would wrongly say that nothing was stored.
+            # Return the local attempt's response, because an `overloaded` error would wrongly tell
+            # the client that nothing was stored.
+            return local_response
         try:
             if self._node.has_failover:
                 return await self._append_with_retries(
@@ -431,7 +433,9 @@ class Forwarder:
         return response
 
     def _time_out_stale_requests(self) -> None:
-        """Time out requests to a former master, and repeat while requests are in flight.
+        """Time out the requests that were sent to a node that is no longer the master.
+
+        This method reschedules itself while any request is in flight.
 
         A master that hangs would never report that it has been replaced.
         """

@@ -145,7 +145,7 @@ def _printable_value(value: bytes) -> str:
 
 
 powershell_hint = "Windows PowerShell sends UTF-8 with -ContentType '{}; charset=utf-8'".format
-"""Formats the hint for PowerShell users, given a media type."""
+"""Formats the error hint that tells PowerShell users how to send a given media type."""
 
 
 class StrictJsonError(ValueError):
@@ -315,7 +315,8 @@ def _is_too_deep(value: bytes) -> bool:
     if steps.count(b"\x01") <= DEPTH_MAX:
         return False
     steps = _JSON_STRING.sub(b"", steps.replace(b'""', b""))
-    inner = steps.replace(b"\x01\xff", b"")  # Dropping the innermost pairs saves most of the work.
+    # Removing the innermost bracket pairs first leaves far fewer brackets to count.
+    inner = steps.replace(b"\x01\xff", b"")
     return 1 + max(accumulate(memoryview(inner).cast("b"), initial=0)) > DEPTH_MAX
 
 

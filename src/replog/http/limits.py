@@ -145,7 +145,9 @@ class WaitingAppends:
 
     @property
     def size(self) -> int:
-        """The total size of the pending bodies, which are kept because a response repeats them."""
+        """The total body size of the pending appends, which stay in memory because a response can
+        echo the message.
+        """
         return sum(size for _, size in self._count_and_bytes.values())
 
     def add(self, required_nodes: int, size: int) -> None:

@@ -208,7 +208,8 @@ class ClusterControl:
             self._record("rejected", url, id=request_id, text="rejected", other="no")
         else:  # the entry may still be committed
             self._record("rejected", url, id=request_id, text="outcome unknown", other="?")
-        await asyncio.sleep(2 * EVENT_BURST_GAP_MS / 1000)  # so the next action gets its own frames
+        # Pause so that the next action is not animated together with this one.
+        await asyncio.sleep(2 * EVENT_BURST_GAP_MS / 1000)
         return entry_id
 
     async def append_and_drop_response(
@@ -291,7 +292,8 @@ class ClusterControl:
             if node.delay_s:
                 await self.delay(url, 0)
         await self._wait_until_reset()
-        master = self.master  # Read it now: a delayed startup log line would reset its role.
+        # Remember the master now, because a delayed startup log line could reset its recorded role.
+        master = self.master
         for text in INITIAL_MESSAGES[self.last_id(master) :]:
             body = {"message": text, "w": "all"}
             await request(self.ports[master], "POST", "/logs", body, within_s=REQUEST_TIMEOUT_S)

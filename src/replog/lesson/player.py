@@ -121,7 +121,7 @@ class Lesson:
         self._assign_frames()
 
     def _assign_frames(self) -> None:
-        """Move pending frames to the latest step, stopping at the first that it does not accept."""
+        """Move pending frames to the latest step, up to the first whose kind it excludes."""
         if not self._steps:
             return  # the scene has no caption yet
         step, count = self._steps[-1], len(self._pending_frames)

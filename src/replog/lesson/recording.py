@@ -265,7 +265,9 @@ class Recording:
         self._last_picture = self.picture()
 
     def record(self, observation: Observation) -> None:
-        """Add an observation, in any order. One from before the current scene is ignored."""
+        """Add an observation, unless it predates the current scene. Observations may arrive in any
+        order.
+        """
         if observation.at_ms < self._scene_start_ms:
             return
         self._pending.append(observation)
@@ -394,7 +396,8 @@ class Recording:
                 node.log[entry_id] = node.received.pop(entry_id, "")
             case "acked" if other is not None and entry_id > other.acked_id:
                 other.acked_id = entry_id
-                # A node does not log "stored" again for an id that it has overwritten.
+                # Treat acknowledged entries as stored, because a node emits no second "stored" log
+                # record when it overwrites an id.
                 other.log |= {
                     item: other.received.pop(item)
                     for item in list(other.received)

@@ -150,7 +150,9 @@ class Prover:
             )
 
     def proof(self, id: int, leaf: bytes, checkpoint: Checkpoint) -> str:
-        """Return the text of a proof, with the entry itself in the line `extra`."""
+        """Return an entry's inclusion proof in tlog-proof format, with the entry in its `extra`
+        line.
+        """
         hashes = "".join(map(base64_line, self.tree.inclusion_proof(id - 1, checkpoint.size)))
         head = f"c2sp.org/tlog-proof@v1\nextra {base64_line(leaf)}index {id - 1}\n"
         return f"{head}{hashes}\n{checkpoint.note}"

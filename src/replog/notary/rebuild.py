@@ -150,7 +150,8 @@ async def _build_staged_tiles(
                 ]
             )
     staging.write_full_tiles(builder)
-    staging.write_all(builder.partial_tiles(include_smaller=True))  # for older checkpoints
+    # Proofs against older checkpoints need the partial tiles of smaller trees.
+    staging.write_all(builder.partial_tiles(include_smaller=True))
     return builder.root
 
 

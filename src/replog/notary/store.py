@@ -96,7 +96,8 @@ class CheckpointStore:
         self.directory.write(
             CHECKPOINT_FILE, signer.sign(0, EMPTY_ROOT, int(time.time())).note.encode()
         )
-        self.directory.write(PRIVATE_KEY_FILE, signer.seed)  # Last, so a crash starts over.
+        # The private key is written last, so that initialization starts over after a crash.
+        self.directory.write(PRIVATE_KEY_FILE, signer.seed)
         return signer.seed
 
     def _read(self, name: str) -> Checkpoint | None:
@@ -143,7 +144,7 @@ class CheckpointStore:
         for name in (hour, hour + COSIGNED_SUFFIX):
             stored = self._read_verified(name)
             if stored is not None and stored.text == cosigned.text:
-                # Keep the signatures that the archive has: an earlier time proves more.
+                # Prefer the archived signatures, because an earlier timestamp is stronger evidence.
                 merged = cosigned.with_signatures(stored.signatures)
                 if len(merged.signatures) > len(stored.signatures):
                     self.directory.write(name, merged.note.encode())

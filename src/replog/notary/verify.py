@@ -25,7 +25,7 @@ OMITTED_LINE = re.compile(rb'\{"hidden": ?([1-9][0-9]{0,18}), ?"hash": ?"([0-9a-
 CSV_HEADER = "\ufeffid,time,by,topic,message,fingerprint\r\n".encode()
 # Matches a separator before text that a spreadsheet could run as a formula. csv_row prepends a \n.
 FORMULA = re.compile(r'[;\t-\r\x1c-\x1e\x85\u2028\u2029](?=[\0 "]*[=+@-]|(?<=^\n)[\t\r])')
-FORMULA_V1 = re.compile(r"^\n(?=[=+@\t\r-])")  # exports without csv-version.txt escaped only this
+FORMULA_V1 = re.compile(r"^\n(?=[=+@\t\r-])")  # the pattern for exports without csv-version.txt
 P, ORDER = 2**255 - 19, 2**252 + 27742317777372353535851937790883648493  # Ed25519 (RFC 8032)
 CURVE_D = -121665 * pow(121666, -1, P) % P
 
@@ -117,7 +117,7 @@ def check_proof(path: str, key: str, *witnesses: str) -> tuple[str, int, list[by
 
 
 def add_subtree(lefts: list[bytes], before: int, new: bytes) -> list[bytes]:
-    """Add the subtree hash `new`, which has index `before` on its level, merging sibling pairs."""
+    """Add the Merkle subtree hash `new`, at index `before` on its level; merge complete pairs."""
     if before % 2:
         return add_subtree(lefts[:-1], before // 2, sha256(b"\1" + lefts[-1] + new).digest())
     return [*lefts, new]
@@ -143,7 +143,7 @@ def csv_error(row: bytes, found: bytes, path: str) -> Exception:
 
 
 def check_export(path: str, key: str, *witnesses: str) -> str:
-    """Verify an export: its lines must extend the Merkle path of the first entry to the last."""
+    """Verify an export by hashing its lines between the proofs of its first and last entries."""
     first, start, lefts, *_ = check_proof(f"{path}/first.tlog-proof", key, *witnesses)
     last, end, expected, size, signed_at = check_proof(f"{path}/last.tlog-proof", key, *witnesses)
     expected = add_subtree(expected, end, sha256(b"\0" + last.encode()).digest())
@@ -154,15 +154,15 @@ def check_export(path: str, key: str, *witnesses: str) -> str:
             require_original_encoding(line, lines.name)
             where, leaf = f"{lines.name}, line {number}", line.rstrip(b"\n")
             count, digest = 1, sha256(b"\0" + leaf).digest()
-            if hidden := OMITTED_LINE.fullmatch(leaf):  # one hash for 1, 2, 4 ... entries not shown
+            if hidden := OMITTED_LINE.fullmatch(leaf):  # a subtree hash replaces omitted entries
                 count, digest = int(hidden[1]), bytes.fromhex(hidden[2].decode())
                 hashed += count
             elif not leaf.endswith(b"}") or leaf.decode(errors="ignore").encode() != leaf:
                 raise ValueError(f"{where}: not a complete line of JSON in UTF-8; use the original")
             elif not leaf.startswith(b'{"id":%d,' % (position + 1)):
                 raise MismatchError(f"{where}: expected entry {position + 1}")
-            elif row == found:  # keep the first row that differs
-                with suppress(ValueError, TypeError, RecursionError):  # the hashes will not match
+            elif row == found:  # compare CSV rows until one differs, and report that one later
+                with suppress(ValueError, TypeError, RecursionError):  # hash check fails below
                     found = table.read(len(row := csv_row(leaf, formula)))
             if count & (count - 1) or position % count:
                 raise MismatchError(

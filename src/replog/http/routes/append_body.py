@@ -220,7 +220,8 @@ def _extract_message(fields: Mapping[str, object]) -> str:
                 field=quote_for_error(name)[1:-1],
             )
     if not isinstance(text, str):
-        # Parsing may have stopped at another invalid field, so report that one first.
+        # The parser stops at the first invalid option, possibly before it reaches "message". Report
+        # that option instead of a missing message.
         parse_options(fields, b"")
         detail = f"is missing. Send it as in {EXAMPLE_BODY}"
         raise http_error("bad-field", f'The field "message" {detail}.', field="message")

@@ -327,7 +327,8 @@ _ETAG = re.compile(r'"([0-9a-f]{32})\.[0-9]+-([1-9][0-9]{0,14})\.[0-9a-f]{32}\.[
 
 
 def _parse_expect_field(value: object) -> int:
-    if type(value) is int and 0 <= value <= INTEGER_PARAMETER_MAX:  # not a boolean
+    # `isinstance` would also accept a boolean.
+    if type(value) is int and 0 <= value <= INTEGER_PARAMETER_MAX:
         return value
     raise http_error(
         "bad-field",
@@ -448,7 +449,7 @@ EXPECT_PARAMETER_DOC = Parameter(
 
 
 def _extract_topic_conditions(query: bytes) -> tuple[TopicConditions, bytes]:
-    """Return the `expect=TOPIC_PARAMETER:ID` parameters of a query, and the query without them."""
+    """Return the `expect=TOPIC:ID` parameters of a query, and the query without them."""
     if b"expect=" not in query or len(query) > QUERY_BYTES_MAX:
         return {}, query
     conditions: dict[str, EntryId] = {}

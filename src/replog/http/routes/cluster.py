@@ -183,7 +183,7 @@ class ClusterQuery:
 
     @property
     def request_target(self) -> str:
-        """The path and query with which to ask another node for its own report only."""
+        """The path and query string that ask another node to report only on itself."""
         params = {
             "last": self.entries_per_node,
             "cut": self.message_chars_max,

@@ -278,7 +278,11 @@ def _add_delay_routes(router: APIRouter, node: Node, forwarder: Forwarder) -> No
         summary="Change a secondary's injected delay",
     )
     async def set_delay(request: Request) -> Response:
-        """A shorter delay also applies to entries that are already waiting. A restart resets it."""
+        """Sets how long a secondary waits before it stores received entries.
+
+        A shorter delay also applies to entries that are already waiting. A restart resets the
+        delay.
+        """
         headers = request.scope["headers"]
         url = _NODE_PARAMETER(_PARAMETERS.parse(request.scope["query_string"]))
         if url is not None and not opts_in_to_forwarding(headers):

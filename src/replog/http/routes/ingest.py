@@ -68,7 +68,7 @@ APPEND_TIMEOUT_S: Final = 8.0
 """
 
 INLINE_PARSE_BYTES_MAX: Final = 32 * 1024
-"""JSON and text bodies up to this size are parsed on the event loop, unless they prove slow.
+"""JSON and text bodies up to this size are first tried on the event loop instead of in a thread.
 
 Parsing a small body costs about as much as handing it to a thread.
 """
@@ -141,7 +141,8 @@ class _IngestProgress:
         result = msgspec.json.decode(response.body, type=_AppendResponse)
         name = problem_name(response)
         if name == "idempotency-key-reused" and self.delivery.is_binary_cloud_event:
-            result = _AppendResponse(result.id, result.id)  # A redelivery with new headers.
+            # The same CloudEvent was redelivered with different headers, and is already stored.
+            result = _AppendResponse(result.id, result.id)
         elif response.status != 200:
             return _failure_response(response, name, result.detail, stored_count=self.count)
         self.first, self.last = self.first or result.first, result.last
@@ -169,8 +170,8 @@ class IngestRoute:
         self._limits = limits
         self._access = access
         self._inline_bytes_max = min(INLINE_PARSE_BYTES_MAX, limits.batch_body_bytes_max)
-        # A parser's result is counted only when it is complete, and parsers compete with the
-        # event loop for the GIL. Running one at a time bounds both the memory and the delay.
+        # Only one body is parsed at a time. A running parser uses memory that the body budget does
+        # not count yet, and competes with the event loop for the GIL.
         self._parser_executor = ThreadPoolExecutor(1, thread_name_prefix="replog-ingest")
         self.truncated_records = 0
 
@@ -226,7 +227,7 @@ class IngestRoute:
         try:
             while batches:
                 batch = batches.popleft()
-                # From here on, the batch counts as a waiting append.
+                # The limit on waiting appends now covers the batch, so it leaves the body budget.
                 self._appends.body_budget.release(batch.size)
                 response = await self._append(batch, delivery, author)
                 if (failure := progress.add(batch, response)) is not None:
@@ -261,7 +262,7 @@ class IngestRoute:
         return deque(batches)
 
     def _parse_inline(self, body: bytes, delivery: Delivery) -> list[IngestBatch] | None:
-        """Parse a body on the event loop, or return None if the thread must parse or refuse it."""
+        """Parse a small body on the event loop. Return None to leave it to the parser thread."""
         if len(body) <= self._inline_bytes_max and not delivery.is_otlp:
             with suppress(HttpError):
                 return parse_batches(body, delivery, self._limits, is_inline=True)
@@ -330,13 +331,15 @@ def _failure_response(
     """Return the response to an append that failed after `stored_count` records of the request."""
     if 400 <= response.status < 500 and name not in ("not-the-master", "ask-the-master"):
         return response
-    kind = PROBLEMS.get(name, PROBLEMS["outcome-unknown"])  # A 202 has no problem type.
+    # A 202 response (write concern not met) has no problem type, so it becomes `outcome-unknown`.
+    kind = PROBLEMS.get(name, PROBLEMS["outcome-unknown"])
     if kind.status < 500:
         kind = PROBLEMS["not-ready"]
     if kind.name == "outcome-unknown":
         detail = "The nodes did not confirm the records in time, but may have stored them. Retry."
     if stored_count:
-        kind = replace(kind, is_retryable=False)  # `retryable` would mean nothing was stored.
+        # Some records are already stored, and `retryable` would tell the client that none are.
+        kind = replace(kind, is_retryable=False)
         detail = f"The first {stored_count} records were stored. The next batch failed: {detail}"
     return problem_response(ProblemDetails(_as_service_unavailable(kind), detail))
 

@@ -176,7 +176,9 @@ def _group_into_batches(records: Iterable[bytes], limits: Limits) -> list[Ingest
     for count, record in enumerate(records, 1):
         is_truncated = len(record) > message_bytes_max
         if is_truncated:
-            total += len(record)  # Bounds the work: OTLP copies its resource into each record.
+            # The total is limited because OTLP records can be far larger than the body: each gets a
+            # copy of the resource attributes.
+            total += len(record)
         message = encode_message(
             (_truncated_record(record, limits) if is_truncated else record).decode()
         )

@@ -105,7 +105,9 @@ def array_elements(array: bytes) -> Iterator[bytes]:
 
 def _split_by_brackets(text: bytes, value_start: re.Pattern[bytes]) -> Iterator[bytes]:
     """Cut `text` into values by counting brackets. The values are not validated."""
-    masked = bytearray()  # Has no escaped quotes. Other threads can take the GIL between chunks.
+    # `masked` is a copy of `text` with escaped quotes and backslashes blanked out. It is built in
+    # chunks so that other threads can take the GIL.
+    masked = bytearray()
     for offset in range(0, len(text), _CHUNK_BYTES):
         chunk = masked[-1:] + text[offset : offset + _CHUNK_BYTES]  # An escape can span two chunks.
         masked[-1:] = chunk.replace(b"\\\\", b"__").replace(b'\\"', b"__")

@@ -139,7 +139,7 @@ def members_router(node: Node, peer_client: PeerClient, forwarder: Forwarder) ->
         summary="List the members of the cluster",
     )
     async def members(request: Request) -> Response:
-        """Every node returns the master's view.
+        """Returns the members of the cluster as the master sees them, whichever node is asked.
 
         Without a master, a node returns its own view, in which the lag of other nodes is null.
         """
@@ -172,7 +172,8 @@ def _add_change_routes(router: APIRouter, changes: _MembershipChanges) -> None:
         summary="Add a node",
     )
     async def add(request: Request) -> Response:
-        """The node becomes a voter when it has caught up. Until then, the response is 202.
+        """Adds a node, which becomes a voter once it has caught up. Until then, the response is
+        202.
 
         `node` is the URL at which the other nodes reach it. The node must already be running, with
         an empty data directory.
@@ -193,7 +194,7 @@ def _add_change_routes(router: APIRouter, changes: _MembershipChanges) -> None:
         summary="Remove a node",
     )
     async def remove(request: Request) -> Response:
-        """A master that is to be removed transfers leadership first."""
+        """Removes a node from the cluster. If it is the master, it transfers leadership first."""
         # The request has no body, but requiring the JSON content type blocks cross-site requests.
         require_json(request.scope["headers"])
         name = _NODE_PARAMETER(_PARAMETERS.parse(request.scope["query_string"]))
@@ -268,7 +269,8 @@ class _MembershipChanges:
         )
 
     async def remove(self, name: str, membership: Members) -> bool | None:
-        # A node whose removal is not committed yet is still known, so a retry gets 202 again.
+        # Search the committed membership first, so that retrying an uncommitted removal gets 202
+        # again instead of an unknown-node error.
         leaving = _find_member(name, self._node.committed_members or membership) or _require_member(
             name, membership
         )
@@ -319,7 +321,9 @@ class _MembershipChanges:
         return False
 
     async def _check_joining_node(self, url: str, membership: Members) -> None:
-        """Raise `change-refused` unless `url` is a reachable, new secondary without another log."""
+        """Raise `change-refused` if the node at `url` is unreachable, is already a member, is a
+        master, or holds the log of a different cluster.
+        """
         advice = f"Start it with `replog serve --role secondary` and an empty directory at {url}"
         try:
             async with asyncio.timeout(QUERY_TIMEOUT_S):

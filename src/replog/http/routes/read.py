@@ -162,7 +162,9 @@ _NO_MATCH: Final = _MatchRange(EntryId(1), NO_ENTRY, None)
 async def _search_range(
     request: ReadRequest, search: Search, first: EntryId, end: EntryId
 ) -> _MatchRange:
-    """Return the id range of a search. It starts at a match, so the response can start quickly."""
+    """Return the id range of a search, starting at the first match so that the response can begin
+    without a long scan.
+    """
     if request.last:
         start = await search.first_id_of_last_n_matches(request.last, first, end)
     else:
@@ -305,7 +307,8 @@ class ReadRoutes:
         return _MatchRange(first, *await topics.page_bounds(topic, first, last, request.limit))
 
     async def _wait_for_consistency(self, consistency: ReadRequirements) -> ReadPoint:
-        """Wait until the read's consistency requirements are met, and return its read point.
+        """Wait until the read's consistency requirements are met. The result has the committed id
+        up to which the read may go.
 
         Raises:
             HttpError: not-fresh, no-master or too-far-behind.

@@ -201,7 +201,9 @@ METADATA_PARAMETER = Parameter(
 def resolve_filter_and_fields(
     topic: str | None, metadata_fields: MetadataFields | None
 ) -> tuple[str | None, MetadataFields]:
-    """Return the topic filter and the metadata fields. A filter of None means a plain read."""
+    """Return the topic filter and the metadata fields to include. The filter is None if the read
+    asks for neither a topic nor metadata.
+    """
     if metadata_fields is None:
         return topic, TOPIC_FIELD_ONLY
     return topic or MATCH_ALL_FILTER, metadata_fields if topic is None else replace_in(

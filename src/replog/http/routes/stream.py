@@ -79,7 +79,7 @@ INDEX_POLL_INTERVAL_S: Final = 1.0
 """How often a topic subscriber checks whether the topic index has been built."""
 
 RECONNECT_DELAY_MS: Final = 1000
-"""The SSE `retry` value: how long browsers wait before reconnecting. A node restarts faster."""
+"""The SSE `retry` value: how long browsers wait before reconnecting. It outlasts a node restart."""
 
 REFUSED_RECONNECT_DELAY_MS: Final = 5000
 """The reconnection delay after the node has rejected a subscriber."""
@@ -106,7 +106,9 @@ WAKE_GROUP_SIZE: Final = 16
 """The number of subscribers woken at once. One group blocks the event loop for under 0.5 ms."""
 
 WAKE_PAUSE_TO_WORK_RATIO: Final = 6.0
-"""While appends are pending, waking pauses after each group for this many times its run time."""
+"""While appends are pending, the pause after waking a group of subscribers is this multiple of the
+time that the group took.
+"""
 
 WAKE_GROUP_PAUSE_S_MAX: Final = 0.003
 """The longest pause after waking a group. It limits waking 2,000 subscribers to half a second."""
@@ -473,7 +475,8 @@ class StreamRoutes:
         await discard_body(receive)
         if last_event_id is not None:
             first = last_event_id + 1
-        # `shown_id` would be too low on a node that has just started, and replay old entries.
+        # Start after the cluster's committed id. A node that has just started has a lower visible
+        # id, and starting there would replay old entries.
         if first is None:
             first = (await self._node.read_point()).committed_id + 1
         first = resolve_start_id(EntryId(first), self._node)
@@ -521,7 +524,9 @@ class StreamRoutes:
                 async for body, after_chunk_id in chunks:
                     async with asyncio.timeout(SEND_TIMEOUT_S):
                         await send(_body_part(body))
-                        next_id = after_chunk_id  # Advance only after sending: `bye` reports it.
+                        # Advance only after sending, because the final `bye` event tells the client
+                        # to resume at `next_id`.
+                        next_id = after_chunk_id
                         # An empty part waits until the client has read the chunk. Otherwise a
                         # stalled client would also keep the next chunk in memory, uncounted.
                         await send(_body_part(b""))
@@ -592,9 +597,13 @@ class StreamRoutes:
     async def _next_chunk(
         self, watch: TopicWatch, selection: StreamSelection, first: EntryId, wait_s: float
     ) -> SharedChunk:
-        """Return matching entries from `first` on, or an empty chunk after waiting for some."""
+        """Return matching entries from id `first` on.
+
+        If there are none yet, wait for some and return an empty chunk.
+        """
         subscribers, routed_id = self.subscribers, self.subscribers.router.routed_id
-        if self._node.commit_watcher.visible_id < routed_id:  # Corruption is hiding entries.
+        # Corruption has lowered the visible id, so wait until the entries are repaired.
+        if self._node.commit_watcher.visible_id < routed_id:
             await subscribers.wait(routed_id, wait_s)
         elif first < watch.tracked_from_id:
             try:
@@ -622,7 +631,7 @@ def _with_cursors(send: Send, log: bytes) -> Send:
 
 @lru_cache(maxsize=CACHED_READS_MAX)
 def _ids_as_cursors(events: bytes, log: bytes) -> bytes:
-    """Cache the result, so that subscribers who share a chunk also share this copy of it."""
+    """Replace the event ids in a chunk with cursors. Subscribers share the cached result."""
     return _EVENT_ID.sub(rb"\g<0>-" + log, events)
 
 

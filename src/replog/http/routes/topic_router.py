@@ -67,7 +67,7 @@ class TopicWatch:
 
 
 class TopicRouter:
-    """Matches new entries against the subscribers' topic filters. It runs only while there are any.
+    """Matches new entries against the subscribers' topic filters, while there are subscribers.
 
     Attributes:
         routed_id: the last entry whose topic has been matched against the watches.
@@ -121,7 +121,8 @@ class TopicRouter:
                 changed = self._route(batches, first, last)
                 self._has_logged_failure = False
             except Exception as error:
-                # Subscribers read the range through the index, and report damage themselves.
+                # A storage error is not logged here. Subscribers fall back to reading this range
+                # through the topic index, and report the error then.
                 if not isinstance(error, StorageError) and not self._has_logged_failure:
                     log.exception("cannot route entries %d to %d to subscribers", first, last)
                     self._has_logged_failure = True

@@ -212,10 +212,16 @@ LINE_BYTES_MAX: Final = 4096
 """The limit on a chunk-size line with its extensions, and on a trailer line."""
 
 CHUNKS_PER_CALL_MAX: Final = 500
-"""Chunks decoded per call, in about 0.5 ms. One socket read can contain 50,000 tiny chunks."""
+"""The maximum number of chunks that one `decode` call processes, which takes about 0.5 ms.
+
+One socket read can contain 50,000 tiny chunks, which would otherwise block the event loop.
+"""
 
 CHUNK_OVERHEAD_RATIO_MAX: Final = 3
-"""The bytes of chunk framing and trailers allowed per byte of body. Two-byte chunks need 2.5."""
+"""The bytes of chunk framing and trailers allowed per byte of body.
+
+A body that is sent in two-byte chunks has a ratio of 2.5.
+"""
 
 _CHUNK_SIZE_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:[ \t]*;[^\r\n\0]*)?")
 
