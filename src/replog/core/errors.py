@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:  # `replog --help` needs no msgspec
+if TYPE_CHECKING:  # keeps `replog --help` fast, because it avoids importing msgspec
     from replog.core.types import EntryId
 
 
@@ -37,7 +37,7 @@ class DirectoryLockedError(StorageError):
 
 
 class DamagedLogError(StorageError):
-    """Part of the log fails verification. The message gives the segment, id and byte offset."""
+    """Entries cannot be read or written, because part of the log is corrupt or absent."""
 
 
 class EntriesTrimmedError(DamagedLogError):

@@ -154,7 +154,7 @@ class Follower:
                 if event.link == self.state.leader_link:
                     self.health.record_contact(self.state.now)
             case Written() | MembersChanged():
-                pass  # Nothing is acknowledged before it is durable.
+                pass  # A follower acknowledges only after the fsync, which `Persisted` reports.
             case _:
                 self._handle_slow_path_event(event, out)
         self._advance_visible_id(out)
@@ -234,10 +234,10 @@ class Follower:
         return True
 
     def _apply_accepted_loss(self, committed_id: EntryId) -> None:
-        """Lower the commit index to the leader's, once this node has all that the leader committed.
+        """Lower the commit index to the leader's after an operator has accepted data loss.
 
-        The local index is higher only if committed entries were lost and an operator accepted the
-        loss.
+        This waits until the node has all entries that the leader has committed. In normal operation
+        the local index is never higher than the leader's, so nothing changes.
         """
         state = self.state
         if state.intact_id >= committed_id:
@@ -318,7 +318,11 @@ class Follower:
     # --- batches ------------------------------------------------------------------------
 
     def _handle_batches(self, link: LinkId, batches: Batches, out: list[Effect]) -> None:
-        """Buffer batches that continue the log, look up possible duplicates, or close the link."""
+        """Buffer the leader's batches for writing if they directly follow the local log.
+
+        Out-of-order batches are looked up in the log, because they may be duplicates. Batches that
+        violate the protocol close the link.
+        """
         state = self.state
         close = self._handshake.close_link
         if link != state.leader_link:
@@ -364,8 +368,8 @@ class Follower:
         written, a power failure could erase a copy that the leader had counted.
         """
         state = self.state
-        # Safety: raise the commit index that these batches carry right away. Otherwise a leader
-        # with an outdated log could have committed entries truncated.
+        # Safety: apply the commit index in these batches immediately. Otherwise this node could
+        # obey a leader with an outdated log that asks it to truncate committed entries.
         leader_commit = max(
             map(_get_committed_id, state.receive_buffer.persisting), default=NO_ENTRY
         )
@@ -407,7 +411,8 @@ class Follower:
         state = self.state
         state.repair.handle_repaired(event.damage)
         if not state.repair.damage or event.head.last_id > state.durable_head.last_id:
-            state.durable_head = event.head  # without corruption, this is the real end of the log
+            # The corruption may have hidden later entries, so use the head found after the repair.
+            state.durable_head = event.head
         out.append(
             LogMessage(
                 LogLevel.WARNING, f"the log was repaired from entry {event.damage.first_id} on"

@@ -51,10 +51,10 @@ HANDSHAKE_TIMEOUT = ticks(10.0)
 """How long an inbound connection may stay idle before a leader sends `Welcome` on it."""
 
 FETCH_IDLE_TIMEOUT = ticks(600.0)
-"""The idle timeout for a peer that has probed or fetched, such as a running `replog restore`."""
+"""The longer idle timeout for a peer that is copying the log, such as `replog restore`."""
 
 HANDSHAKES_MAX = 64
-"""How many inbound connections may await a `Welcome`. The next to time out is evicted."""
+"""The most inbound connections in handshake. At the limit, the one nearest its timeout closes."""
 
 REMEMBERED_LOG_MESSAGES_MAX = 100
 """How many log lines are remembered, so that they are not repeated at each redial."""
@@ -71,7 +71,7 @@ class Handshake:
         self._is_epoch_stored = True
         self._is_truncating = False
         self._report_count = 0
-        """The number of reports sent on the leader's current link."""
+        """The number of `LogReport` messages sent on the current connection to the leader."""
         self._logged_lines: set[str] = set()
 
     def is_open(self, link: LinkId) -> bool:
@@ -221,8 +221,8 @@ class Handshake:
                 f"{welcome.log_id}"
             )
             return Refusal(RefusalKind.OTHER_LOG, detail)
-        # With a fixed master, an epoch belongs to the first leader that this node accepted in it.
-        # After an election, the winner may differ from the candidate that it voted for.
+        # Without elections, this node accepts only one leader per epoch. With elections,
+        # `epoch_owner` is only this node's vote, and a different candidate may have won.
         has_accepted_leader = bool(state.epoch_owner) and not state.uses_elections
         has_other_owner = has_accepted_leader and state.epoch_owner != epoch_owner(
             welcome.node_id, welcome.incarnation
@@ -311,8 +311,8 @@ class Handshake:
         if not state.repair.damage:
             state.phase = LinkPhase.STREAMING
         elif state.repair.damage[0].last_id is None:
-            # No intact batch follows the damage, so the leader's stream can replace it. The tail is
-            # quarantined even if the leader's log is shorter.
+            # The corruption reaches the end of the log, so truncate it and replicate those entries
+            # again. The removed bytes are kept in the quarantine directory.
             self._truncate(after, out)
         else:
             state.phase = LinkPhase.REPAIRING
@@ -330,14 +330,15 @@ class Handshake:
         if link != state.leader_link or state.phase is not LinkPhase.PROBING:
             return
         if to.last_id > state.durable_head.last_id or to == state.durable_head:
-            # The request is for an earlier report, and the truncation has already happened.
+            # The request is stale: the log already ends at or before the truncation point. Closing
+            # the link makes the leader compare the logs again.
             self.close_link(
                 link,
                 f"the master asked to truncate the log after entry {to}, but nothing follows it",
                 out,
             )
             return
-        # The commit index is past the end of the log if the tail was lost.
+        # Cap the commit index at the end of the log, which is lower if the disk lost entries.
         stored_commit_id = min(state.commit_index, state.durable_head.last_id)
         if to.last_id < stored_commit_id and request.log_start_id <= stored_commit_id:
             detail = (
@@ -358,7 +359,7 @@ class Handshake:
     def maybe_truncate_unrepairable_range(
         self, link: LinkId, heartbeat: Heartbeat, out: list[Effect]
     ) -> None:
-        """Truncate the log at a corrupt range that the leader's log is too short to repair."""
+        """Truncate from a corrupt range on, if that range extends past the leader's last entry."""
         state = self._state
         damage = state.repair.damage_past_leader_log(link, heartbeat.committed_id)
         if link == state.leader_link and heartbeat.epoch == state.epoch and damage is not None:
@@ -376,7 +377,7 @@ class Handshake:
     def _truncate_unless_committed(
         self, damage: Damage, differs_from: EntryId, out: list[Effect]
     ) -> None:
-        """Truncate a damaged range and everything after it, as an uncommitted tail.
+        """Truncate the log from a corrupt range on, unless that would lose committed entries.
 
         If an entry from `differs_from` on is known to be committed, refuse the leader instead.
         """
@@ -420,7 +421,8 @@ class Handshake:
         self._is_truncating = False
         is_shorter = state.durable_head != head
         state.durable_head = head
-        # Truncating a damaged tail can remove visible entries. They reappear once refetched.
+        # Truncating a corrupt tail can remove entries that readers could already see. Hide them
+        # until they have been replicated again.
         if head.last_id < state.applied_id:
             state.applied_id = head.last_id
             out.append(MakeVisible(head.last_id))

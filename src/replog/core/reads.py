@@ -63,7 +63,7 @@ class FollowerReads:
         return None if self.caught_up_at is None else Tick(self._state.now - self.caught_up_at)
 
     def handle_read(self, event: ReadRequested, out: list[Effect]) -> None:
-        """Serve a read, or queue it until all possibly acknowledged entries are visible."""
+        """Serve a read, or queue it until the entries already stored here are known committed."""
         state = self._state
         has_requirements = event.min_id or event.is_linearizable or event.max_lag is not None
         if not has_requirements:
@@ -94,7 +94,7 @@ class FollowerReads:
         return max_lag is not None and (self.lag is None or self.lag > max_lag)
 
     def _serve_or_requeue(self, read: FreshRead, out: list[Effect]) -> None:
-        """Serve a read whose awaited entry is visible, or requeue it if it needs a newer one."""
+        """Serve a read whose target entry is visible, or requeue it if the data is too stale."""
         if read.was_leaderless and self.has_leader:
             read.was_leaderless, read.target_id = False, max(read.target_id, self._state.intact_id)
             if read.target_id > self._state.visible_id:
@@ -254,7 +254,7 @@ class FollowerReads:
 
 
 class PlainReadQueue:
-    """The queue of ordinary follower reads that wait for an entry to be known as committed."""
+    """A queue of follower reads without freshness options that wait for a commit update."""
 
     def __init__(self) -> None:
         self.targets: OrderedDict[RequestId, EntryId] = OrderedDict()
@@ -383,7 +383,7 @@ class FreshReads:
                 yield request
 
     def cap_awaited_ids(self, intact_id: EntryId) -> None:
-        """Stop reads from waiting for ids after `intact_id`, unless their clients require them."""
+        """Cap the id that each read waits for at `intact_id`, but never below its `required_id`."""
         for read in self.waiting.values():
             read.target_id, read.was_leaderless = (
                 max(read.required_id, min(read.target_id, intact_id)),

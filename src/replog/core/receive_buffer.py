@@ -55,7 +55,8 @@ class ReceiveBuffer:
         assert batches.after == self.last_received_head, (batches.after, self.last_received_head)
         self.last_received_head = batches.head
         if delay or self.delayed:
-            # Add a tick, because `now` may be almost a tick old and the delay is a minimum.
+            # `now` may lag real time by almost one tick. Add one, so that the delay is never
+            # shorter than requested.
             self.delayed.append((Tick(now + delay + 1), batches))
         else:
             self.ready.append(batches)
@@ -91,7 +92,7 @@ class ReceiveBuffer:
         self.is_leader_write_pending = False
 
     def handle_persist_refused(self, now: Tick, *, is_same_stream: bool) -> None:
-        """Requeue the batches that the disk rejected, to retry after `REPAIR_RETRY_AFTER`.
+        """Requeue the batches that the disk rejected, to retry after `DISK_FULL_RETRY_AFTER`.
 
         They are dropped instead if their stream has ended.
         """

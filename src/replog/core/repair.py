@@ -63,7 +63,7 @@ class LogRepair:
 
     @property
     def missing_through_id(self) -> EntryId:
-        """The last id that is missing before the log start; 0 if none is."""
+        """The last id in the oldest segment files that this node has lost; 0 if it lost none."""
         return (
             NO_ENTRY
             if self.missing_range is None
@@ -192,7 +192,7 @@ class LogRepair:
     # --- the disk -----------------------------------------------------------------------
 
     def handle_log_start_event(self, event: RepairEvent, now: Tick, out: list[Effect]) -> bool:
-        """Handle an event about missing old segments. Return False if it concerns corruption."""
+        """Handle an event about lost old segment files. Return False for any other repair event."""
         if isinstance(event, LogStartChanged):
             self._handle_log_start_changed(event, out)
             return True

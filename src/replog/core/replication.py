@@ -223,7 +223,7 @@ class Replicator:
             return
         if peer.match_search is None:
             if event.heads != (report.head,):
-                return  # This result is for an earlier report.
+                return  # The result is stale: the follower has since sent a new `LogReport`.
             if event.present[0]:
                 self._start_stream(peer, report.head, out)
                 return
@@ -234,7 +234,7 @@ class Replicator:
             return
         response = peer.match_search.last_response
         if response is None or event.heads != response.heads:
-            return  # This result is for an earlier probe.
+            return  # The result is stale: it belongs to an earlier `Probe`.
         if peer.match_search.narrow(event.heads, event.present):
             self._resolve_mismatch(peer, peer.match_search.matched_head, report, out)
         else:
@@ -267,14 +267,14 @@ class Replicator:
         assert peer.link is not None
         state = self._state
         peer.match_search = None
-        if common_head == report.head:  # this log grew to that head during the search
+        if common_head == report.head:  # the leader's log caught up during the search
             self._start_stream(peer, common_head, out)
             return
         if state.can_recover_from_followers and (
             state.is_persisting or common_head == state.durable_head
         ):
-            # The follower's log extends this one, so its batches may be adopted. If a write is in
-            # flight, the logs are compared again after it.
+            # The follower has the leader's whole log and more, so the leader may copy the extra
+            # batches. If a write is in flight, the logs are compared again once it finishes.
             peer.state = LinkState.AHEAD
             return
         if state.can_recover_from_followers and peer.search_start_head != state.durable_head:
@@ -343,9 +343,8 @@ class Replicator:
     def _start_stream(self, peer: Peer, after: Head, out: list[Effect]) -> None:
         assert peer.link is not None
         assert peer.report is not None
-        peer.has_log_ever_matched |= (
-            not peer.report.damage
-        )  # a corrupt range may hide further entries
+        # A corrupt log does not count as matched, because entries may follow the corrupt range.
+        peer.has_log_ever_matched |= not peer.report.damage
         committed_id = self._state.committed_id
         peer.start_stream(after, committed_id=committed_id, now=self._state.now)
         # A follower must repair its damage before it can store new batches.
@@ -356,8 +355,8 @@ class Replicator:
             Send(peer.link, StreamStart(after)),
             Send(peer.link, CommitUpdate(self.epoch, committed_id)),
         ]
-        # Send the log start in a heartbeat now. Otherwise the follower would treat trimmed entries
-        # as missing.
+        # Send a heartbeat now, because it carries the log start. Without it, the follower would
+        # mistake the entries that retention deleted for lost ones.
         if self._state.retention.first_id:
             out.append(Send(peer.link, self._make_heartbeat(peer, is_authoritative=False)))
         self.maybe_send_batches(peer, out)
@@ -424,10 +423,11 @@ class Replicator:
             self._send_commit_update(peer, out)
 
     def handle_acknowledgement(self, peer: Peer, ack: Acknowledgement, out: list[Effect]) -> bool:
-        """Advance the match index if the acknowledged hash is one that was sent. Return success.
+        """Advance the follower's match index. Return False if the acknowledgement is rejected.
 
-        Safety: an id alone proves nothing. A follower may hold a different entry with that id from
-        an earlier leader, and counting it would commit an entry that it does not have.
+        Safety: the acknowledged hash must be one that was sent, as an id alone proves nothing. A
+        follower may hold a different entry with that id from an earlier leader, and counting it
+        would commit an entry that it does not have.
         """
         if peer.state not in {LinkState.STREAMING, LinkState.REPAIRING}:
             return False
@@ -507,7 +507,8 @@ class Replicator:
     def _log_peer_health_change(self, peer: Peer, out: list[Effect]) -> None:
         """Log the peer's health if it differs from the last one logged."""
         if peer.health.state is not peer.logged_health:
-            # Log recovery at the same level as failure, so that a filter shows both.
+            # Log a peer's recovery as a warning too, so that an operator who filters by level sees
+            # both the failure and its end.
             is_first = peer.logged_health is None and peer.health.state is PeerHealth.HEALTHY
             peer.logged_health = peer.health.state
             level = LogLevel.INFO if is_first else LogLevel.WARNING
@@ -517,7 +518,7 @@ class Replicator:
     # --- write concern and quorum counts ------------------------------------------------
 
     def durable_ids(self) -> list[EntryId]:
-        """Return the last durable id of each member with a matched log, the leader's first."""
+        """Return the leader's last durable id, followed by each member's match index if known."""
         follower_ids = [
             peer.intact_match_id for peer in self._member_peers if peer.match_head is not None
         ]

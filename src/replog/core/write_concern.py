@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Literal, cast
 
-if TYPE_CHECKING:  # `replog --help` needs no msgspec
+if TYPE_CHECKING:  # keeps `replog --help` fast, because it avoids importing msgspec
     from replog.core.types import EntryId
 
 WriteConcern = int | Literal["majority", "all"]

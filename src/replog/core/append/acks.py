@@ -43,7 +43,7 @@ class AckTracker:
         return not self._waiters.waiting
 
     def wait_for_acks(self, append: Append, out: list[Effect]) -> None:
-        """Add a request for already stored entries, and complete it at once if possible."""
+        """Wait for the write concern of stored entries. Respond at once if it is already met."""
         self.add(append)
         self.complete_acknowledged(out)
         if self._leader.is_stopping:
@@ -58,7 +58,8 @@ class AckTracker:
         durable_ids = self._replicas.durable_ids()
         # Whatever the write concern, an entry must be committed and intact on the leader.
         committed_id = min(durable_ids[0], self._state.committed_id)
-        # The cluster may have shrunk since an append with w=all arrived.
+        # Use the current node count, because nodes may have been removed since an append with w=all
+        # arrived.
         nodes = self._leader.node_count
         min_durable_id = min(durable_ids)
         still_waiting: list[Append] = []
@@ -75,7 +76,8 @@ class AckTracker:
                 missing_id = self._replicas.missing_through_id
             if last_id <= missing_id:
                 acks -= self._replicas.count_nodes_missing_entry(last_id)
-                # Nodes whose oldest segments are missing do not count until they refetch them.
+                # A node that has lost the segment file with this entry does not count towards the
+                # write concern until it has fetched the file again.
                 if acks < min(append.required_copies, nodes):
                     still_waiting.append(append)
                     continue
@@ -87,8 +89,8 @@ class AckTracker:
     def expire_timed_out(self, out: list[Effect]) -> None:
         """Respond with `AppendPending` to the appends whose timeout has passed."""
         state = self._state
-        # With other voters, a commit may never come. An append can then time out as soon as it is
-        # written, even if it is not durable yet.
+        # With several voters, the commit depends on other nodes and may never happen. An append may
+        # therefore time out once it is written, without waiting for the fsync.
         durable = (
             state.durable_head.last_id if state.can_commit_alone else state.written_head.last_id
         )
@@ -135,7 +137,7 @@ class AckTracker:
 
 
 class AckWaiters:
-    """The waiting appends, in one heap of ids for each required number of copies.
+    """The appends that wait for acknowledgements, in one min-heap per write concern.
 
     An acknowledgement checks only the top of each heap, so its cost does not grow with the number
     of clients that keep waiting.

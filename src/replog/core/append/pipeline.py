@@ -117,7 +117,7 @@ class AppendPipeline:
         }
         """The appends that wait for each kind of lookup. They do not block other appends."""
         self._deferred_refusals: list[tuple[EntryId, AnswerAppend]] = []
-        """Refusals that cite an uncommitted entry. Each is sent once its entry is committed."""
+        """Refusals caused by a conflict with an uncommitted entry, held until it commits."""
 
     # --- arrival ------------------------------------------------------------------------
 
@@ -161,7 +161,7 @@ class AppendPipeline:
     def handle_topic_last_id_found(self, event: TopicLastIdFound, out: list[Effect]) -> None:
         """Queue or refuse the appends that waited for this topic's last id."""
         if event.generation != self._key_window.generation:
-            return  # The log has changed since this lookup began.
+            return  # The result is stale: the log changed after the lookup began.
         self._batcher.topic_last_ids.finish_lookup(event.topic, event.last_id)
         waiters = self._lookups[AppendLookup.TOPIC_LAST_ID]
         for append in [
@@ -184,7 +184,8 @@ class AppendPipeline:
 
     def handle_ack_wait_request(self, event: AckWaitRequested, out: list[Effect]) -> None:
         """Make a client wait until a stored entry meets its write concern."""
-        refused = self._leader.deposed_refusal()  # the new leader's log is unknown here
+        # A deposed leader must refuse, because it cannot know whether the new leader has the entry.
+        refused = self._leader.deposed_refusal()
         missing_id = self._state.repair.missing_through_id
         if refused is None and not missing_id < event.id <= self._state.intact_id:
             is_serving = self._leader.is_serving
@@ -292,9 +293,10 @@ class AppendPipeline:
     def handle_keys_loaded(self, event: KeysLoaded, out: list[Effect]) -> None:
         """Fill the key window and resume the appends that waited for it."""
         if event.generation != self._key_window.generation:
-            return  # The log has changed since this lookup began.
+            return  # The result is stale: the log changed after the lookup began.
         if event.keys is None:
-            # The load is retried unless the log is still corrupt.
+            # Loading failed. Clear the flag, so that the keys are loaded again once the log is
+            # readable.
             self._key_window.is_loading = False
             if event.problem:
                 self._refuse_key_window_waiters(key_lookup_refusal(event.problem), out)
@@ -306,7 +308,7 @@ class AppendPipeline:
     def handle_duplicate_keys_checked(self, event: DuplicateKeysChecked, out: list[Effect]) -> None:
         """Return the original ids for a duplicate, refuse a reused key, or queue a new append."""
         if event.generation != self._key_window.generation:
-            return  # The log has changed since this lookup began.
+            return  # The result is stale: the log changed after the lookup began.
         append = self._lookups[AppendLookup.DUPLICATE_CHECK].pop(event.request, None)
         if append is None:
             return  # The client disconnected.
@@ -315,7 +317,7 @@ class AppendPipeline:
             refused = self._leader.append_refusal() or key_lookup_refusal(event.problem)
             out.append(AnswerAppend(event.request, refused))
         elif not any(stored_ids):
-            self._enqueue(append, out)  # The key is new; only its hash matched.
+            self._enqueue(append, out)  # The key is new; the match was a hash collision.
             return
         elif event.has_same_messages:
             index, stored_id = next(
@@ -339,7 +341,7 @@ class AppendPipeline:
             self._retry_deduplication(duplicate, out)
 
     def _resolve_duplicates(self, append: Append, out: list[Effect]) -> None:
-        """Release a stored append's keys, and resolve its duplicates without reading the log."""
+        """Release a stored append's keys, and answer the duplicates that waited for it."""
         for duplicate in self._key_window.release_keys(append.event.keys):
             if duplicate.has_same_content(append):
                 self.acks.wait_for_acks(
@@ -363,7 +365,7 @@ class AppendPipeline:
     def _refuse_once_committed(
         self, entry_id: EntryId, request: RequestId, refused: Refused, out: list[Effect]
     ) -> None:
-        """Refuse an append that conflicts with an entry, as soon as that entry is committed.
+        """Refuse an append that conflicts with an entry, but not before that entry commits.
 
         Safety: a failover may remove an uncommitted entry. The client would then have been refused
         because of an entry that never existed.
@@ -466,7 +468,9 @@ class AppendPipeline:
             return
         self._next_timeout_check = Tick(now + TIMEOUT_CHECK_INTERVAL)
         is_serving, cutoff = self._leader.is_serving, Tick(now - TIMEOUT_GRACE_PERIOD)
-        waiting = (  # duplicates go first, or abandoning the original would queue them
+        # Expire duplicates before their originals. Dropping an original releases its keys, which
+        # would queue its duplicates for storage.
+        waiting = (
             *self._key_window.waiters(),
             *(append for waiters in self._lookups.values() for append in waiters.values()),
             *self._batcher.queue.values(),
@@ -489,13 +493,13 @@ class AppendPipeline:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no append waits for anything."""
+        """Whether no append is queued, waiting for a lookup or waiting for acknowledgements."""
         has_unstored = self._batcher.queue or any(self._lookups.values())
         return not has_unstored and self.acks.is_idle
 
     @property
     def has_storable_append(self) -> bool:
-        """Whether a queued append can be stored, so that another batch follows at once."""
+        """Whether a queued append can be stored, which means that another batch will follow."""
         if not self._batcher.queue or self._leader.append_refusal() is not None:
             return False
         last_id, meets_conditions = self._state.durable_head.last_id, self._batcher.meets_conditions
@@ -521,7 +525,7 @@ class AppendPipeline:
         batcher, window = self._batcher, self._key_window
         in_flight: list[Append] = batcher.take_in_flight()
         if not in_flight:
-            return  # the batch was empty
+            return  # the batch held only metadata, so no client is waiting
         keyed: list[Append] = []
         if batcher.topics:
             batcher.topic_last_ids.record_batch(batcher.topics)

@@ -44,7 +44,7 @@ def precondition_refusal(
 
 
 def trimmed_refusal(append: Append, topic: str, first_id: EntryId) -> Refused:
-    """Return the refusal of an append that expects an entry of `topic` that was trimmed."""
+    """Return the refusal for an append whose precondition on `topic` names a trimmed entry."""
     detail = (
         f"the append must follow entry {append.topic_conditions[topic]} of the topic "
         f"{topic}, but the log begins with entry {first_id}: later entries may have "
@@ -56,7 +56,7 @@ def trimmed_refusal(append: Append, topic: str, first_id: EntryId) -> Refused:
 def unknown_id_refusal(
     id: EntryId, last_id: EntryId, damage: Sequence[Damage], *, is_serving: bool
 ) -> Refused:
-    """Return the refusal for an id that is not in the log, or not known to be.
+    """Return the refusal for an entry id that the leader cannot find in its log.
 
     Damage may hide the entry, and a leader that is not serving yet may still adopt it.
     """
