@@ -466,7 +466,10 @@ class Replicator:
         if peer.sent_commit_id < min(peer.sent_head.last_id, committed_id):
             assert peer.link is not None
             peer.sent_commit_id = committed_id
-            out.append(Send(peer.link, CommitUpdate(self.epoch, committed_id)))
+            # If an elected leader crashes before it sends the update, its successor commits the
+            # entries. A single voter has no successor, so they would stay hidden until it restarts.
+            can_wait = not self._state.can_commit_alone
+            out.append(Send(peer.link, CommitUpdate(self.epoch, committed_id), can_wait))
 
     # --- health -------------------------------------------------------------------------
 
