@@ -303,6 +303,16 @@ def test_next_batch_carries_the_commit_index() -> None:
     world.check_at_rest()
 
 
+def test_commit_update_of_a_fixed_master_cannot_wait_for_a_batch() -> None:
+    world = serving_world(1)
+    world.append("x")
+    world.act(Action("disk", 0))
+    effects = world.master.step(ev.Persisted(world.master.state.written_head))
+    (update,) = [effect for effect in effects if isinstance(effect, do.Send)]
+    assert isinstance(update.message, CommitUpdate)
+    assert not update.can_wait_for_batch
+
+
 def test_appends_that_arrive_during_a_write_form_one_batch() -> None:
     world = serving_world()
     world.append("x")
