@@ -169,7 +169,7 @@ class VerifiedReader:
         self.seek(listing, next_id)
 
     async def read(self) -> list[VerifiedEntry]:
-        """Return the next entries, or none at the end of the log.
+        """Return the next entries, or an empty list at the end of the log.
 
         This raises the same errors as `read_batches`.
         """

@@ -377,7 +377,7 @@ class Handshake:
     def _truncate_unless_committed(
         self, damage: Damage, differs_from: EntryId, out: list[Effect]
     ) -> None:
-        """Truncate the log from a corrupt range on, unless that would lose committed entries.
+        """Remove a corrupt range and all that follows, unless that would lose committed entries.
 
         If an entry from `differs_from` on is known to be committed, refuse the leader instead.
         """

@@ -281,8 +281,8 @@ class Replicator:
             self.handle_log_report(peer, report, out)
             return
         if state.damage and common_head.last_id >= state.intact_id:
-            # The logs cannot be compared past the corrupt range, and this follower may have the
-            # batches that repair it.
+            # The logs cannot be compared past the leader's corrupt range. Treat this follower as
+            # ahead, because it may have the batches that repair the range.
             peer.state = LinkState.AHEAD
             return
         if state.retention.must_resync_follower(common_head, report):

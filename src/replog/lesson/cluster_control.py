@@ -292,7 +292,7 @@ class ClusterControl:
             if node.delay_s:
                 await self.delay(url, 0)
         await self._wait_until_reset()
-        # Remember the master now, because a delayed startup log line could reset its recorded role.
+        # Read `self.master` once: a late startup log line could record it as a secondary again.
         master = self.master
         for text in INITIAL_MESSAGES[self.last_id(master) :]:
             body = {"message": text, "w": "all"}

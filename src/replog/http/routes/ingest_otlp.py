@@ -132,9 +132,10 @@ _REJECTED_FIELD_NAMES: Final = {
     "scopeLogs": ("scope_logs", "instrumentationLibraryLogs"),
     "logRecords": ("log_records", "logs"),
 }
-"""Field names from the .proto files and from OTLP drafts, which are rejected with an error.
+"""Wrong spellings of each JSON field. Using one instead of the correct name is an error.
 
-Ignoring them like other unknown fields would silently drop records.
+They come from the .proto files and from OTLP drafts. Ignoring them like other unknown fields would
+silently drop records.
 """
 
 _NULL: Final = msgspec.Raw(b"null")

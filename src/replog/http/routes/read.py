@@ -139,7 +139,7 @@ class _ResponseRange(msgspec.Struct, frozen=True, gc=False):
 
 
 class _BufferedBody(msgspec.Struct, frozen=True, gc=False):
-    """A complete, uncompressed body, and the hash of the log after its last entry."""
+    """A complete, uncompressed body, and the chain hash of the batch with its last entry."""
 
     id_range: _ResponseRange
     text: bytes
