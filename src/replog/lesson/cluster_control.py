@@ -297,8 +297,10 @@ class ClusterControl:
         for text in INITIAL_MESSAGES[self.last_id(master) :]:
             body = {"message": text, "w": "all"}
             await request(self.ports[master], "POST", "/logs", body, within_s=REQUEST_TIMEOUT_S)
-        await self._wait_until_reset()
         await self._load_epochs(master)
+        # This must be the last wait. It overwrites whatever late log lines have changed, and
+        # `start_scene` discards the lines that are still to come.
+        await self._wait_until_reset()
 
     async def _load_epochs(self, url: str) -> None:
         """Read the epochs of the newest entries, which only the batch trailers record."""
