@@ -95,6 +95,13 @@ SHARED_BODY_ASGI_KEY = "replog.is_shared"
 The buffer budget then counts each part of the body once, instead of once per slow client.
 """
 
+SEND_NOWAIT_SCOPE_KEY = "replog.send_nowait"
+"""The key of a function in the ASGI scope that writes part of a started response without waiting.
+
+It returns False if the write buffer is now full. The application must then await `send` before it
+calls the function again.
+"""
+
 
 async def send_response(
     send: Send, status: int, headers: Sequence[tuple[bytes, bytes]], body: bytes

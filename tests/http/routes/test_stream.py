@@ -249,6 +249,70 @@ def test_disconnected_subscriber_is_released(node):
     )
 
 
+@pytest.fixture
+def task_reads(master, monkeypatch):
+    """Let the node read small pages, and record each read by a stream's own task."""
+    master.node.in_memory_entries = 1000
+    reads, read_chunk = [], follow.Subscribers.read_chunk
+
+    def record(self, first, *arguments):
+        reads.append(first)
+        return read_chunk(self, first, *arguments)
+
+    monkeypatch.setattr(follow.Subscribers, "read_chunk", record)
+    return reads
+
+
+def wait_until_idle(server, count=1):
+    wait_until(lambda: len(subscribers_of(server)._waiting) == count, "all streams wait")
+
+
+def test_caught_up_streams_get_entries_without_waking_their_tasks(master, task_reads):
+    with ExitStack() as stack:
+        streams = [stack.enter_context(open_stream(lambda: Stream(master.port))) for _ in range(50)]
+        lines = stack.enter_context(Stream(master.port, "", LINES))
+        cursors = stack.enter_context(Stream(master.port, f"?from=1-{master.node.log_id[:8]}"))
+        wait_until_idle(master, 52)
+        for entry_id, message in enumerate("abc", 1):
+            append(master, message)
+            assert {stream.message() for stream in streams} == {(entry_id, message)}
+            assert json.loads(lines.line()) == {"id": entry_id, "message": message}
+        assert task_reads == []
+        master.on_loop(master.node.stopping.set)
+        assert streams[0].bye() == {"reason": "stopping", "next": 4}
+        assert b"id: 3-%b\n" % master.node.log_id[:8].encode() in cursors.rest()
+
+
+def test_stream_continues_in_its_task_when_a_direct_write_is_not_possible(master, task_reads):
+    with open_stream(lambda: Stream(master.port)) as stream:
+        for master.node.in_memory_entries in (1000, 0, 1000):
+            wait_until_idle(master)
+            append(master, "a", "b")
+            first = len(master.node.lines) - 1
+            assert stream.ids(2) == [first, first + 1]
+        assert task_reads == [3]
+
+
+def test_direct_writes_stop_when_the_client_stalls_and_no_entry_is_lost(master, task_reads):
+    budget = master.state.shared_body_budget
+    with open_stream(lambda: Stream(master.port, receive_buffer=4096)) as stream:
+        for _ in range(100):
+            append(master, 10_000 * "x")
+        wait_until(lambda: budget.size > 0, "the client is stalled")
+        assert task_reads == []
+        [connection] = budget._by_connection
+        assert master.on_loop(connection._transport.get_write_buffer_size) < 2 * budget.size
+        assert stream.ids(100) == list(range(1, 101))
+
+
+@pytest.mark.usefixtures("frequent_heartbeats", "task_reads")
+def test_heartbeats_resume_after_a_direct_write(master):
+    with open_stream(lambda: Stream(master.port)) as stream:
+        append(master, "a")
+        assert stream.message() == (1, "a")
+        assert stream.event().kind == ":"
+
+
 BIG = 64 * 1024 * "x"
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -13,7 +14,10 @@ from replog.http.problems import HttpError
 from replog.http.routes.stream import (
     IN_FLIGHT_BYTES_MAX,
     WAKE_GROUP_SIZE,
+    WHOLE_LOG,
+    OpenStream,
     StreamFormat,
+    StreamSelection,
     Subscribers,
     encode_sse_events,
 )
@@ -68,6 +72,77 @@ def test_subscribers_are_woken_in_groups_and_see_the_same_last_id():
         await asyncio.gather(*tasks)
         assert largest_group == WAKE_GROUP_SIZE
         assert set(visible_ids) == {1}
+
+    _run(scenario)
+
+
+def _wait_with_streams(subscribers, count, send_nowait, selection=WHOLE_LOG):
+    """Return the tasks of `count` streams. Each one reads a chunk if it is woken, and then ends."""
+
+    async def follow():
+        stream = OpenStream(selection, StreamFormat.LINES, FIRST, send_nowait)
+        await subscribers.wait(FIRST, DEADLINE_S, stream)
+        if not subscribers._node.stopping.is_set():
+            return await subscribers.read_chunk(stream.next_id, selection)
+        return None
+
+    return [asyncio.create_task(follow()) for _ in range(count)]
+
+
+def test_later_groups_get_the_entries_that_became_visible_during_the_round():
+    async def scenario(node, subscribers):
+        count, writes = 3 * WAKE_GROUP_SIZE, []
+        node.lines, node.in_memory_entries = _lines("ab"), 1000
+        node.try_read_page = Mock(wraps=node.try_read_page)
+
+        def send_nowait(body):
+            writes.append(body.count(b"\n"))
+            if len(writes) == WAKE_GROUP_SIZE:
+                node.commit_watcher.make_visible(EntryId(2))
+            return True
+
+        tasks = _wait_with_streams(subscribers, count, send_nowait)
+        await until(lambda: len(subscribers._waiting) == count, "all streams wait")
+        node.commit_watcher.make_visible(FIRST)
+        await until(lambda: sum(writes) == 2 * count, "all streams have both entries")
+        assert writes == WAKE_GROUP_SIZE * [1] + 2 * WAKE_GROUP_SIZE * [2] + WAKE_GROUP_SIZE * [1]
+        assert node.try_read_page.call_count == 3
+        node.stopping.set()
+        assert not any(await asyncio.gather(*tasks))
+
+    _run(scenario)
+
+
+def test_only_the_first_group_is_woken_to_read_entries_with_metadata(monkeypatch):
+    monkeypatch.setattr("replog.http.routes.stream.SHARED_READ_WAIT_S", DEADLINE_S)
+
+    async def scenario(node, subscribers):
+        count, send_nowait = 3 * WAKE_GROUP_SIZE, Mock(return_value=True)
+        node.lines = _lines("a")
+
+        async def entries(*_):
+            yield node.lines[0]
+
+        node.topics = Mock(entries=entries)
+        tasks = _wait_with_streams(subscribers, count, send_nowait, StreamSelection("*"))
+        await until(lambda: len(subscribers._waiting) == count, "all streams wait")
+        node.commit_watcher.make_visible(FIRST)
+        await until(lambda: send_nowait.call_count == 2 * WAKE_GROUP_SIZE, "the round ends")
+        send_nowait.assert_called_with(node.lines[0])
+        node.stopping.set()
+        assert sum(map(bool, await asyncio.gather(*tasks))) == WAKE_GROUP_SIZE
+
+    _run(scenario)
+
+
+def test_failed_page_read_is_reported_by_the_task_of_each_stream():
+    async def scenario(node, subscribers):
+        node.lines = _lines("a")
+        node.try_read_page = Mock(side_effect=RuntimeError)
+        tasks = _wait_with_streams(subscribers, 2, Mock())
+        node.commit_watcher.make_visible(FIRST)
+        errors = await asyncio.gather(*tasks, return_exceptions=True)
+        assert [type(error) for error in errors] == 2 * [RuntimeError]
 
     _run(scenario)
 

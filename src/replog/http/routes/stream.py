@@ -1,8 +1,9 @@
 """`GET` and `HEAD /logs/stream`: stream entries to subscribers as they become visible.
 
 A subscriber is only a position in the log and a sleeping task, so it needs no queue. `Subscribers`
-wakes streams and long polls in rounds: each round wakes, in small groups, all subscribers that have
-a new entry to receive.
+serves streams and long polls in rounds: each round visits, in small groups, all subscribers that
+have a new entry to receive. It writes to a caught-up stream of the whole log directly, because
+waking the stream's task costs more than the write. It wakes the tasks of all other subscribers.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import asyncio
 import logging
 import re
 import time
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import Enum, StrEnum
@@ -36,6 +37,7 @@ from replog.http.problems import HttpError, http_error
 from replog.http.responses import (
     CONNECTION_CLOSE,
     NO_STORE_HEADER,
+    SEND_NOWAIT_SCOPE_KEY,
     SHARED_BODY_ASGI_KEY,
     send_response,
 )
@@ -225,17 +227,37 @@ class StreamSelection:
 WHOLE_LOG: Final = StreamSelection()
 
 
+@dataclass(slots=True)
+class OpenStream:
+    """One subscriber's stream. Its task owns it, except while that task is in `Subscribers.wait`.
+
+    Attributes:
+        next_id: Where the stream continues. It advances only after a write, because the final `bye`
+            event tells the client to resume there.
+        send_nowait: See `SEND_NOWAIT_SCOPE_KEY`. It is None if the server has no such function.
+        cursor_log_id: The log id to append to each event id, if the client uses cursors.
+        sent_at: The monotonic time of the last write.
+    """
+
+    selection: StreamSelection
+    format: StreamFormat
+    next_id: EntryId
+    send_nowait: Callable[[bytes], bool] | None
+    cursor_log_id: bytes | None = None
+    sent_at: float = 0.0
+
+
 class Subscribers:
     """Counts the streams and long polls of a node, and schedules their wake-ups.
 
-    A single subscriber gets each entry immediately. Many subscribers are woken one group at a time,
-    with pauses that leave most of the event loop free, and so get new entries a few times per
-    second. Waking 1,000 subscribers for every entry would need more than two cores at 100 appends
-    per second.
+    A single subscriber gets each entry immediately. Many subscribers are served one group at a
+    time, with pauses that leave the event loop free for appends, and so get several entries per
+    write. Writing every entry to 1,000 subscribers separately would need more than two cores at 100
+    appends per second.
 
     Attributes:
         count: The number of open streams and long polls.
-        shown_id: The last id to send in the current round. It keeps subscribers at the same
+        shown_id: The last id that woken tasks send in the current round. It keeps them at the same
             position, so that they share reads and encoding.
     """
 
@@ -243,12 +265,14 @@ class Subscribers:
         self._node = node
         self._subscribers_max = followers_max
         self._waiting: dict[asyncio.Future[None], EntryId] = {}
+        self._waiting_streams: dict[asyncio.Future[None], OpenStream] = {}
         self._rounds_task: asyncio.Task[None] | None = None
         self._stop_task: asyncio.Task[None] | None = None
         self._cached_reads: dict[
             tuple[StreamSelection, EntryId, EntryId], asyncio.Task[SharedChunk]
         ] = {}
         self._latest_read: asyncio.Task[SharedChunk] | None = None
+        self._latest_page: tuple[EntryId, EntryId, SharedChunk | None] | None = None
         self.router = TopicRouter(
             node, wait_until_visible=self.wait, wake_in_groups=self._wake_in_groups
         )
@@ -303,8 +327,12 @@ class Subscribers:
                     with self.occupy_slot():
                         await watch.wait(deadline - clock())
 
-    async def wait(self, id: EntryId, seconds: float) -> None:
-        """Wait until entry `id` is visible, `seconds` have passed, or the node stops."""
+    async def wait(self, id: EntryId, seconds: float, stream: OpenStream | None = None) -> None:
+        """Wait until entry `id` is visible, `seconds` have passed, or the node stops.
+
+        With a `stream` that continues at `id`, the wait goes on for as long as new entries can be
+        written to it directly. Its write buffer may be full afterwards.
+        """
         if self._node.stopping.is_set():
             return
         loop = asyncio.get_running_loop()
@@ -314,6 +342,8 @@ class Subscribers:
         if not self._waiting:
             self._node.commit_watcher.subscribe(self._start_waking)
         self._waiting[waiter] = id
+        if stream is not None:
+            self._waiting_streams[waiter] = stream
         timer = loop.call_later(seconds, wake, waiter)
         if id <= self._node.commit_watcher.visible_id:
             self._start_waking()
@@ -322,6 +352,7 @@ class Subscribers:
         finally:
             timer.cancel()
             del self._waiting[waiter]
+            self._waiting_streams.pop(waiter, None)
             if not self._waiting:
                 self._node.commit_watcher.unsubscribe(self._start_waking)
 
@@ -340,13 +371,14 @@ class Subscribers:
         while True:
             self.shown_id = self._node.commit_watcher.visible_id
             due = [waiter for waiter, id_ in self._waiting.items() if id_ <= self.shown_id]
+            self._latest_page = None
             if not due:
                 self._rounds_task = None
                 return
             await self._wake_in_groups(due)
 
     async def _wake_in_groups(self, due: Sequence[asyncio.Future[None]]) -> None:
-        """Wake subscribers one group at a time, with pauses that leave time for other work.
+        """Serve subscribers one group at a time, with pauses that leave time for other work.
 
         While an append is pending, there is a pause after each group. Otherwise there is one pause
         at the end.
@@ -356,7 +388,8 @@ class Subscribers:
             started_at = time.perf_counter()  # The loop's clock does not advance within a callback.
             self._latest_read = None
             for waiter in due[start : start + WAKE_GROUP_SIZE]:
-                wake(waiter)
+                if not waiter.done() and not self._send_directly(waiter):
+                    wake(waiter)
             await asyncio.sleep(0)  # Let this group run, and then all other ready tasks.
             elapsed_s = time.perf_counter() - started_at
             if start + WAKE_GROUP_SIZE < len(due):
@@ -368,6 +401,41 @@ class Subscribers:
             else:
                 pause_owed_s += elapsed_s
         await asyncio.sleep(min(WAKE_ROUND_PAUSE_S_MAX, pause_owed_s))
+
+    def _send_directly(self, waiter: asyncio.Future[None]) -> bool:
+        """Write new entries to a waiting stream if possible. Return False to wake its task."""
+        stream = self._waiting_streams.get(waiter)
+        if stream is None or stream.send_nowait is None:
+            return False
+        chunk = self._try_read_chunk(stream.next_id, stream.selection)
+        if chunk is None:
+            return False
+        body = chunk.body(stream.format)
+        if stream.cursor_log_id is not None:
+            body = _ids_as_cursors(body, stream.cursor_log_id)
+        has_room = stream.send_nowait(body)
+        stream.next_id = self._waiting[waiter] = chunk.next_id
+        stream.sent_at = time.monotonic()
+        return has_room
+
+    def _try_read_chunk(self, first: EntryId, selection: StreamSelection) -> SharedChunk | None:
+        """Return the selected entries from id `first` if that needs no waiting, or else None.
+
+        A small page is cheap to read again, so it includes the entries that became visible during
+        the round. That halves the delay. After a failure, the subscriber's task repeats the read
+        and reports the error.
+        """
+        if selection.topic is not None:
+            read = self._cached_reads.get((selection, first, self.shown_id))
+            return read.result() if read and read.done() and not read.exception() else None
+        last = self._node.commit_watcher.visible_id
+        if self._latest_page is None or self._latest_page[:2] != (first, last):
+            chunk = None
+            with suppress(Exception):
+                if first <= last and (page := self._node.try_read_page(first, last)):
+                    chunk = self._chunk(page.lines, last)
+            self._latest_page = first, last, chunk
+        return self._latest_page[2]
 
     async def _wait_for_latest_read(self) -> None:
         if self._latest_read is not None:
@@ -418,8 +486,7 @@ class Subscribers:
             chunks = topics.entries(topic, first, last, selection.metadata_fields)
             async with self._disk_read_lock, aclosing(chunks):
                 lines = await anext(chunks, b"")
-        lines = self._truncate_to_send_budget(lines)
-        return SharedChunk(lines, EntryId((last_entry_id(lines) if lines else last) + 1))
+        return self._chunk(lines, last)
 
     async def _read_unfiltered(self, first: EntryId, last: EntryId) -> bytes:
         page = self._node.try_read_page(first, last)
@@ -434,12 +501,15 @@ class Subscribers:
             raise DamagedLogError(f"reading entry {first} returned no data")
         return lines
 
-    def _truncate_to_send_budget(self, lines: bytes) -> bytes:
-        """Truncate `lines` to one subscriber's share of the send budget, but at least one line."""
+    def _chunk(self, lines: bytes, last: EntryId) -> SharedChunk:
+        """Return one subscriber's share of the send budget from `lines`, but at least one line.
+
+        If there are no lines, the stream continues after id `last`.
+        """
         share = IN_FLIGHT_BYTES_MAX // max(1, self.count)
-        if len(lines) <= share:
-            return lines
-        return lines[: lines.rfind(b"\n", 0, share) + 1 or lines.find(b"\n") + 1]
+        if len(lines) > share:
+            lines = lines[: lines.rfind(b"\n", 0, share) + 1 or lines.find(b"\n") + 1]
+        return SharedChunk(lines, EntryId((last_entry_id(lines) if lines else last) + 1))
 
 
 # --- the route ------------------------------------------------------------------------------
@@ -466,8 +536,11 @@ class StreamRoutes:
         )
         accept = b",".join(value for name, value in scope["headers"] if name == b"accept")
         stream_format = _negotiate_format(accept)
-        if stream_format is StreamFormat.EVENTS and CURSOR_LOG_ID_SCOPE_KEY in scope:
-            send = _with_cursors(send, scope[CURSOR_LOG_ID_SCOPE_KEY])
+        log_id = (
+            scope.get(CURSOR_LOG_ID_SCOPE_KEY) if stream_format is StreamFormat.EVENTS else None
+        )
+        if log_id is not None:
+            send = _with_cursors(send, log_id)
         first, last_event_id = (
             _FROM_PARAMETER(params),
             _LAST_EVENT_ID.parse_header(scope["headers"]),
@@ -495,7 +568,9 @@ class StreamRoutes:
             with self.subscribers.occupy_slot():
                 start = {"type": "http.response.start", "status": 200, "headers": headers}
                 await send({**start, SHARED_BODY_ASGI_KEY: True})
-                await self._send_entries(EntryId(first), stream_format, send, selection)
+                send_nowait = scope.get(SEND_NOWAIT_SCOPE_KEY)
+                stream = OpenStream(selection, stream_format, EntryId(first), send_nowait, log_id)
+                await self._send_entries(stream, send)
         except HttpError as error:
             if StreamFormat.EVENTS.value.encode() not in accept:
                 raise
@@ -507,26 +582,22 @@ class StreamRoutes:
             )
             await send_response(send, 200, headers, body)
 
-    async def _send_entries(
-        self, next_id: EntryId, stream_format: StreamFormat, send: Send, selection: StreamSelection
-    ) -> None:
-        """Send entries from `next_id` on until the node ends the stream, then send the reason."""
-        reason = StreamEndReason.STOPPING
+    async def _send_entries(self, stream: OpenStream, send: Send) -> None:
+        """Send entries until the node ends the stream, then send the reason."""
+        reason, stream_format, selection = StreamEndReason.STOPPING, stream.format, stream.selection
         if selection.topic is None or selection.topic == MATCH_ALL_FILTER:
-            chunks = self._unfiltered_chunks(next_id, stream_format, selection)
+            chunks = self._unfiltered_chunks(stream)
         else:
-            chunks = self._topic_chunks(next_id, stream_format, selection, selection.topic)
+            chunks = self._topic_chunks(stream.next_id, stream_format, selection, selection.topic)
         try:
-            preamble = sse_preamble(next_id) if stream_format is StreamFormat.EVENTS else b""
+            preamble = sse_preamble(stream.next_id) if stream_format is StreamFormat.EVENTS else b""
             async with asyncio.timeout(SEND_TIMEOUT_S):
                 await send(_body_part(preamble))
             async with aclosing(chunks):
                 async for body, after_chunk_id in chunks:
                     async with asyncio.timeout(SEND_TIMEOUT_S):
                         await send(_body_part(body))
-                        # Advance only after sending, because the final `bye` event tells the client
-                        # to resume at `next_id`.
-                        next_id = after_chunk_id
+                        stream.next_id = after_chunk_id
                         # An empty part waits until the client has read the chunk. Otherwise a
                         # stalled client would also keep the next chunk in memory, uncounted.
                         await send(_body_part(b""))
@@ -534,16 +605,17 @@ class StreamRoutes:
         except ReadInterruptedError:
             pass
         except EntriesTrimmedError as error:
-            log.info("closing a subscriber's stream at entry %d: %s", next_id, error)
-            reason, next_id = StreamEndReason.TRIMMED, error.first_id
+            log.info("closing a subscriber's stream at entry %d: %s", stream.next_id, error)
+            reason, stream.next_id = StreamEndReason.TRIMMED, error.first_id
         except StorageError as error:
             log.error(  # noqa: TRY400  # Corruption is not a bug, so no traceback.
-                "closing a subscriber's stream at entry %d: %s", next_id, error
+                "closing a subscriber's stream at entry %d: %s", stream.next_id, error
             )
             reason = StreamEndReason.DAMAGED
         except TimeoutError:
             log.info(
-                "closing a subscriber's stream at entry %d: the client reads too slowly", next_id
+                "closing a subscriber's stream at entry %d: the client reads too slowly",
+                stream.next_id,
             )
             reason = StreamEndReason.SLOW
         if stream_format is StreamFormat.LINES and reason in {
@@ -552,30 +624,37 @@ class StreamRoutes:
         }:
             return  # NDJSON has no error event, so abort the connection instead.
         final_chunk = (
-            encode_bye_event(reason, next_id) if stream_format is StreamFormat.EVENTS else b""
+            encode_bye_event(reason, stream.next_id)
+            if stream_format is StreamFormat.EVENTS
+            else b""
         )
         with suppress(TimeoutError):  # A stalled client is disconnected.
             async with asyncio.timeout(FINAL_EVENT_TIMEOUT_S):
                 await send({"type": "http.response.body", "body": final_chunk})
 
-    async def _unfiltered_chunks(
-        self, next_id: EntryId, stream_format: StreamFormat, selection: StreamSelection
-    ) -> _StreamChunks:
-        """Yield the entries from `next_id` on as they become visible, each time with the next id.
+    async def _unfiltered_chunks(self, stream: OpenStream) -> _StreamChunks:
+        """Yield the visible entries that `Subscribers` has not written directly, with the next id.
 
         Raises: StorageError, ReadInterruptedError.
         """
         subscribers, stopping = self.subscribers, self._node.stopping
+        stream.sent_at = time.monotonic()
         while not stopping.is_set():
-            await subscribers.wait(next_id, HEARTBEAT_INTERVAL_S)
-            if next_id <= subscribers.shown_id:
-                chunk = await subscribers.read_chunk(next_id, selection)
-                body, next_id = chunk.body(stream_format), chunk.next_id
+            first, idle_s = stream.next_id, time.monotonic() - stream.sent_at
+            await subscribers.wait(first, HEARTBEAT_INTERVAL_S - idle_s, stream)
+            has_sent_directly = stream.next_id != first
+            if has_sent_directly:
+                yield b"", stream.next_id  # Wait for the client before reading another chunk.
+            if stream.next_id <= subscribers.shown_id:
+                chunk = await subscribers.read_chunk(stream.next_id, stream.selection)
+                body, next_id = chunk.body(stream.format), chunk.next_id
                 del chunk  # A stalled client must not keep both encodings in memory.
                 yield body, next_id
                 del body
-            elif not stopping.is_set():
-                yield stream_format.heartbeat, next_id
+                stream.sent_at = time.monotonic()
+            elif not has_sent_directly and not stopping.is_set():
+                yield stream.format.heartbeat, stream.next_id
+                stream.sent_at = time.monotonic()
 
     async def _topic_chunks(
         self, next_id: EntryId, stream_format: StreamFormat, selection: StreamSelection, topic: str
