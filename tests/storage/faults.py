@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+from collections import Counter
 from dataclasses import dataclass
 
 
@@ -45,6 +46,7 @@ class FaultyFilesystem:
         choose: returns the errno for a call, or 0 to let it succeed.
         calls: every mutating call so far, including failed ones.
         failed: the number of failed calls.
+        bytes_read: the number of bytes read so far, by file name.
         choose_read: like `choose`, for opens and reads, which `calls` omits. It may also change the
             disk just before the call.
     """
@@ -55,6 +57,7 @@ class FaultyFilesystem:
         self.choose_read = never
         self.calls = []
         self.failed = 0
+        self.bytes_read = Counter()
 
     def take_calls(self):
         """Return the recorded calls as text, and clear the record."""
@@ -119,7 +122,9 @@ class FaultyFile:
 
     def read_at(self, offset, size):
         self._filesystem.intercept("read", self._path)
-        return self._inner.read_at(offset, size)
+        data = self._inner.read_at(offset, size)
+        self._filesystem.bytes_read[os.path.basename(self._path)] += len(data)
+        return data
 
     def write_at(self, offset, data):
         try:

@@ -437,3 +437,18 @@ def test_quarantining_a_corrupt_first_segment_keeps_the_later_ones():
     assert (log.damage, log.head, missing_id(log)) == ((), END, missing)
     assert read(log) == ORIGINAL.lines(END.last_id, behind=missing)
     assert spoiled[FIRST] in everything(disk).values(), "in the quarantine"
+
+
+@pytest.mark.parametrize("last_batch_entries", [1, 300])
+def test_startup_reads_only_the_header_and_the_last_batch_of_a_sealed_segment(last_batch_entries):
+    disk, log = new_log(segment_bytes_max=2_000_000)
+    append(log, *["x" * 1000] * 1800)
+    append(log, *["x" * (300_000 // last_batch_entries)] * last_batch_entries)
+    append(log, "in the next segment")
+    log.close()
+    counting = FaultyFilesystem(disk)
+
+    assert open_log(counting).head == log.head
+
+    # One pass finds the start of the last batch, and another one hashes it.
+    assert 300_000 < counting.bytes_read["00000000000000000001.ndjson"] < 700_000

@@ -42,6 +42,7 @@ _HEADER_READ_BYTES = 2048
 
 _FIRST_ID_PATTERN = re.compile(rb'\{"(?:id|batch":\{"first)":([1-9][0-9]{0,15}),')
 _TAIL_READ_BYTES = 1024
+_BACKWARD_READ_BYTES_MAX = 64 * 1024
 _SEARCH_BYTES_MAX = 128 * 1024 * 1024
 """In larger files, recovery does not search for valid batches after an invalid one."""
 
@@ -88,7 +89,8 @@ def quick_check(
     """Check only the header and the last batch of a sealed segment.
 
     Returns None if they do not fit after `before`; a full `scan_file` then finds the fault. The
-    last batch's hash is verified, because its trailer is trusted until the segment is first read.
+    last batch's hash is verified, because its trailer is trusted until the segment is first read:
+    elections compare its epoch, and retention and `since=` use its time.
     """
     try:
         header = read_header(file)
@@ -169,38 +171,46 @@ def read_last_trailer(file: File, size: int) -> Trailer | None:
         MalformedLineError: the trailer is invalid.
         OSError: the file cannot be read.
     """
-    read_size = _TAIL_READ_BYTES
-    while True:
-        tail = file.read_at(max(0, size - read_size), min(size, read_size))
-        start = tail.rfind(b"\n" + TRAILER_PREFIX) + 1
-        if start:
-            return parse_trailer(without_keys_and_topics(tail[start:]))
-        if read_size >= min(size, BATCH_BYTES_MAX):
-            return None
-        read_size *= 4
+    start = _rfind(file, NEWLINE_AND_TRAILER_PREFIX, size) + 1
+    if not start:
+        return None
+    return parse_trailer(without_keys_and_topics(file.read_at(start, size - start)))
 
 
 def _read_last_batch(file: File, segment_file: SegmentFile) -> Trailer | None:
     """Return the trailer of a file's last batch, or None if that batch fails its hash check."""
-    trailer = read_last_trailer(file, segment_file.size)
+    size = segment_file.size
+    trailer = read_last_trailer(file, size)
     if trailer is None:
         return None
-    size = _TAIL_READ_BYTES
+    if trailer.last_id < trailer.first_id:  # an empty batch that sealed the segment by age
+        start = _rfind(file, NEWLINE_AND_TRAILER_PREFIX, size) + 1
+    else:
+        start = _rfind(file, b'{"id":%d,' % trailer.first_id, size)
+    if start == -1:
+        return None
+    has_first_id = trailer.first_id == segment_file.first_id
+    if has_first_id and _rfind(file, NEWLINE_AND_TRAILER_PREFIX, start) == -1:
+        start = 0  # the first batch includes the header
+    batch = file.read_at(start, size - start)
+    digest = chain_hash(unhexlify(trailer.prev), batch, 0, len(batch) - UNHASHED_SUFFIX_BYTES)
+    return trailer if digest == unhexlify(trailer.hash) else None
+
+
+def _rfind(file: File, marker: bytes, stop: int) -> int:
+    """Return the offset of the last `marker` before `stop`, or -1 if it is not within one batch.
+
+    The reads are small, so that the disk delivers little more than the bytes after the marker.
+    """
+    size, lowest = _TAIL_READ_BYTES, max(0, stop - BATCH_BYTES_MAX)
     while True:
-        tail = file.read_at(max(0, segment_file.size - size), min(segment_file.size, size))
-        start = tail.rfind(b'{"id":%d,' % trailer.first_id)
-        if trailer.last_id < trailer.first_id:  # an empty batch that sealed the segment by age
-            start = tail.rfind(NEWLINE_AND_TRAILER_PREFIX) + 1
-        is_first_batch = start != -1 and tail.find(NEWLINE_AND_TRAILER_PREFIX, 0, start) == -1
-        if trailer.first_id == segment_file.first_id and is_first_batch:
-            start = 0 if size >= segment_file.size else -1  # the first batch includes the header
-        if start != -1:
-            stop = len(tail) - UNHASHED_SUFFIX_BYTES
-            digest = chain_hash(unhexlify(trailer.prev), tail, start, stop)
-            return trailer if digest == unhexlify(trailer.hash) else None
-        if size >= min(segment_file.size, BATCH_BYTES_MAX):
-            return None
-        size *= 4
+        start = max(lowest, stop - size)
+        offset = file.read_at(start, stop - start).rfind(marker)
+        if offset != -1:
+            return start + offset
+        if start == lowest:
+            return -1
+        stop, size = start + len(marker) - 1, min(4 * size, _BACKWARD_READ_BYTES_MAX)
 
 
 def scan_file(
