@@ -192,6 +192,34 @@ def test_backup_keeps_existing_files_when_the_disk_is_full(log, disk):
     assert files(disk) == before
 
 
+@pytest.mark.parametrize("batch_entries", [1, 2000])
+def test_incremental_backup_reads_the_last_file_once_and_little_of_the_others(disk, batch_entries):
+    _, log = new_log(segment_bytes_max=1)
+    for _ in range(6):
+        append(log, *["text"] * batch_entries)
+    run(disk, log)
+    *older, last = sorted(files(disk))
+    append(log, "new")
+    counting = FaultyFilesystem(disk)
+
+    assert run(counting, log).head == log.head
+
+    assert 0 < max(counting.bytes_read[name] for name in older) < 5000
+    assert counting.bytes_read[last] < len(files(disk)[last]) + 5000
+
+
+@pytest.mark.parametrize("at", [0, 1, -2, -1])
+@pytest.mark.parametrize("size", [0, 100, -1])
+def test_backup_completes_a_truncated_file(log, disk, at, size):
+    run(disk, log)
+    whole = files(disk)
+    name = sorted(whole)[at]
+    disk.open(f"{DIRECTORY}/segments/{name}", writable=True).truncate(len(whole[name][:size]))
+
+    assert run(disk, log).head == log.head
+    assert files(disk) == whole
+
+
 def test_restore_compares_the_consumers_only_for_batches_that_change_them(monkeypatch):
     source, log = new_log(segment_bytes_max=10**6)
     for number in range(50):
@@ -211,3 +239,25 @@ def test_restore_compares_the_consumers_only_for_batches_that_change_them(monkey
 
     assert restored.consumers.all == {"mailer": ConsumerState(EntryId(30))}
     assert len(encoded) == 3, "once for the segment header, and once for each change"
+
+
+def test_restore_copies_only_the_consumers_that_a_batch_changes(monkeypatch):
+    source, log = new_log(segment_bytes_max=10**6)
+    idle = {f"idle-{number}": ConsumerState(EntryId(0)) for number in range(100)}
+    busy = ({"busy": ConsumerState(EntryId(number))} for number in range(20))
+    for changes in (idle, *busy, {"idle-7": None}):
+        log.append([b'"text"'], epoch=1, committed_id=0, time_ms=0, consumers=changes)
+    log.sync()
+    copied, replace = [], backup.replace
+    monkeypatch.setattr(
+        backup, "replace", lambda old, **new: copied.append(type(old)) or replace(old, **new)
+    )
+    rewriter = backup.BackupRewriter(
+        DataFiles(source, DIRECTORY), LOG_ID, LOG_ID, backup.RestorePoint()
+    )
+    _, restored = new_log()
+
+    restored.append_batches([*rewriter.batches()])
+
+    assert restored.consumers.all == log.consumers.all
+    assert copied.count(ConsumerState) == 100 + 20
