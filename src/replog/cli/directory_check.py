@@ -18,8 +18,9 @@ from replog.cli.output import CheckReport, ExitCode, fail, format_count
 from replog.core.errors import DamagedLogError, StorageError
 from replog.core.messages import Damage
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
+from replog.node.directory import LOCK_NAME
 from replog.storage.backup import read_log_id
-from replog.storage.backup_offsets import load_offsets
+from replog.storage.backup_offsets import OFFSETS_FILE_NAME, load_offsets
 from replog.storage.batches import iter_batch_spans
 from replog.storage.files import (
     DataFiles,
@@ -137,8 +138,11 @@ def _verify_once(path: str) -> VerifiedDirectory:
     log_id = state.log_id if state is not None else None
     mark = marks.durable if marks is not None else None
     # A node's directory and a backup record the log's durable end in the `marks` file. A plain copy
-    # of segments/ has no such record, and needs none.
-    needs_mark = log_id is not None or (marks is not None and bool(files))
+    # of segments/ has no such record, and needs none. It also has none of their other files.
+    has_other_files = any(
+        filesystem.exists(os.path.join(path, other)) for other in (LOCK_NAME, OFFSETS_FILE_NAME)
+    )
+    needs_mark = log_id is not None or (bool(files) and (marks is not None or has_other_files))
     is_durable_end_known = mark is not None or not needs_mark
     log_id = log_id or read_log_id(disk)
     if log_id is None and files:

@@ -46,6 +46,23 @@ def test_backup_has_the_offsets_is_private_and_fails_on_a_damaged_node(tmp_path)
     assert invoke("restore", "--from", backup, tmp_path / "corrupt").exit_code == 1
 
 
+def test_backup_without_marks_is_unsure_until_the_next_backup(tmp_path):
+    backup = tmp_path / "backup"
+    with ProcessCluster(tmp_path, secondaries=0) as cluster:
+        url = cluster.start_all().urls[0]
+        assert invoke("append", "a", "--url", url).exit_code == 0
+        assert invoke("backup", backup, "--url", url).exit_code == 0
+        (backup / "marks").unlink()
+
+        result = invoke("verify", backup)
+        assert (result.exit_code, result.stdout.split()[-1]) == (1, "UNSURE")
+        result = invoke("restore", "--from", backup, tmp_path / "restored")
+        assert (result.exit_code, "marks is missing" in result.stderr) == (0, True)
+
+        assert invoke("backup", backup, "--url", url).exit_code == 0
+    assert invoke("verify", backup).exit_code == 0
+
+
 def test_backup_keeps_the_owner_of_each_consumer(tmp_path):
     roles = {"nodes": "node", "shop": "read,consume", "backup": "read"}
     node, shop, reader = (
