@@ -133,9 +133,9 @@ class Tree:
             )
         return hashes
 
-    def verify_tiles_from(self, start: int) -> None:
-        """Verify every tile that is needed to prove the leaves from `start` on."""
-        for index in range(start // TILE_WIDTH, _right_edge_index(self.size, 0)):
+    def verify_tiles(self, indexes: range) -> None:
+        """Verify these tiles of level 0, and the tiles above them."""
+        for index in indexes:
             self._tile(0, index)
 
     def leaf(self, index: int) -> bytes:

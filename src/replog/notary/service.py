@@ -21,6 +21,9 @@ from replog.notary.witness import Witness
 IDLE_COSIGN_INTERVAL_S: Final = 60.0
 """How often a witness is asked for a fresh timestamp on a tree that has not grown."""
 
+TILES_PER_UPDATE: Final = 2048
+"""How many tiles a running notary checks before each signature. This takes about a second."""
+
 
 class NotaryService:
     """Runs the notary's signing loop, requests cosignatures from witnesses, and keeps the metrics.
@@ -90,7 +93,7 @@ class NotaryService:
         try:
             while True:
                 try:
-                    await self._update()
+                    await self._update(tiles_max=TILES_PER_UPDATE)
                 except TransientNotaryError as error:
                     self.report_failure(error)
                 for witness in self._witnesses:
@@ -110,9 +113,9 @@ class NotaryService:
             self._failure = str(error)
             self._report(f"{error}; retrying")
 
-    async def _update(self) -> None:
+    async def _update(self, *, tiles_max: int | None = None) -> None:
         try:
-            await self._notary.update()
+            await self._notary.update(tiles_max=tiles_max)
         except TamperingError:
             self._is_forked = True
             raise
@@ -138,7 +141,7 @@ class NotaryService:
             raise
         except (TransientNotaryError, DamagedTileError) as error:
             if isinstance(error, DamagedTileError):
-                self._notary.are_tiles_verified = False
+                self._notary.has_damaged_tile = True
             self._witness_failures.labels(witness.name).inc()
             if self._witness_errors.get(witness) != str(error):
                 self._witness_errors[witness] = str(error)
