@@ -175,6 +175,11 @@ class Workload:
         _ = self._signed
         return self._entries
 
+    def sign_again(self) -> int:
+        """Restart the notary on a log that it has signed, which checks all of its tiles."""
+        self._run("notary", self._signed[0], "--url", self._node.url, "--once")
+        return self._entries
+
     def prove(self) -> int:
         self._run(
             "prove", str(self._random_id()), "--notary", self._signed[0], "--url", self._node.url
@@ -254,6 +259,8 @@ PATHS: dict[str, tuple[str, Callable[[Workload], int]]] = {
     "since": ("request", lambda log: log.get("/logs?since={time}&limit=10")),
     "acks": ("request", lambda log: log.get("/logs/{id}/acks")),
     "small-topic": ("request", lambda log: log.get("/logs?topic={topic}")),
+    "topic-tail": ("request", lambda log: log.get("/logs?topic=busy&last=10")),
+    "prefix-page": ("request", lambda log: log.get("/logs?topic=order-*&from={id}&limit=10")),
     "long-poll": ("request", lambda log: log.get("/logs?topic=busy&from={id}&limit=10&wait=0.01")),
     "failed-entry": ("request", lambda log: log.get("/logs?topic=*&from={id}&limit=1&with=time")),
     "console": ("request", lambda log: log.get("/cluster?from={id}")),
@@ -263,6 +270,7 @@ PATHS: dict[str, tuple[str, Callable[[Workload], int]]] = {
     "key-retry": ("request", lambda log: log.retry(1)),
     "batch-retry": ("entry", lambda log: log.retry(10_000)),
     "notary": ("entry", Workload.sign),
+    "notary-again": ("entry", Workload.sign_again),
     "prove": ("command", Workload.prove),
     "export": ("entry", Workload.export),
     "export-topic": ("entry", Workload.export_topic),
