@@ -5,22 +5,27 @@ Each scenario runs on a new node, once at its usual size and once with ten times
 
 from __future__ import annotations
 
-import json
 import resource
 import socket
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+import ssl
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
+
+import httpx2
 
 from benchmarks.appends import MESSAGE
 from benchmarks.large_log import DEADLINE_S, start
 from benchmarks.nodes import benchmark_cluster
 from benchmarks.report import table
 from benchmarks.scaling import start_filled
-from tests.support.cluster import Node, call
+from tests.support.certificates import Authority
+from tests.support.cluster import UNUSED_TLS, Node
+from tests.support.waiting import wait_until
 
 LARGE_MESSAGE = "x" * 500_000
 
@@ -34,10 +39,39 @@ class Size:
     factor: int
 
 
+def _start(node: Node, *, has_tls: bool = False) -> ssl.SSLContext | None:
+    """Start the node. With TLS, return a context that trusts its certificate."""
+    if not has_tls:
+        start(node, until="/readyz")
+        return None
+    authority = Authority(node.data.with_name("certificates"))
+    authority.certify(f"IP:{node.host}")
+    tls = ssl.create_default_context(cafile=authority.file)
+    node.start(*authority.options)
+
+    def is_ready() -> bool:
+        with suppress(httpx2.ConnectError):
+            return _call(node, "GET", "/readyz", tls).is_success
+        return False
+
+    wait_until(is_ready, "the node is ready", explain=node.output)
+    return tls
+
+
+def _call(
+    node: Node, method: str, path: str, tls: ssl.SSLContext | None, body: object = None
+) -> httpx2.Response:
+    url = f"{'https' if tls else 'http'}://{node.host}:{node.port}{path}"
+    return httpx2.request(
+        method, url, json=body, verify=tls or UNUSED_TLS, timeout=DEADLINE_S, trust_env=False
+    )
+
+
 @contextmanager
-def _subscribed(node: Node, queries: Iterable[str]) -> Iterator[list[socket.socket]]:
-    """Start the node, and open one stream per query. Only the start of each response is read."""
-    start(node, until="/readyz")
+def _subscribed(
+    node: Node, queries: Iterable[str], tls: ssl.SSLContext | None = None
+) -> Iterator[list[socket.socket]]:
+    """Open one stream per query. Only the start of each response is read."""
     with ExitStack() as cleanup:
         streams = []
         for query in queries:
@@ -45,52 +79,52 @@ def _subscribed(node: Node, queries: Iterable[str]) -> Iterator[list[socket.sock
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192)
             stream.settimeout(DEADLINE_S)
             stream.connect((node.host, node.port))
+            if tls is not None:
+                stream = cleanup.enter_context(tls.wrap_socket(stream, server_hostname=node.host))
             stream.sendall(f"GET /logs/stream?{query} HTTP/1.1\r\nHost: bench\r\n\r\n".encode())
             assert stream.recv(4096).startswith(b"HTTP/1.1 200"), query
             streams.append(stream)
         yield streams
 
 
-def _append(node: Node, batch: Sequence[object]) -> None:
-    call(
-        "POST", f"{node.url}/logs", body=json.dumps(batch), timeout_s=DEADLINE_S
-    ).raise_for_status()
-
-
 def _own_topics(node: Node, size: Size) -> None:
     """Every subscriber has its own topic and reads all of it."""
     topics = [f"user-{number}" for number in range(size.subscribers)]
     batch = [{"message": MESSAGE, "topic": topic} for topic in topics]
+    _start(node)
     with _subscribed(node, (f"topic={topic}" for topic in topics)) as streams:
         for _ in range(5 * size.factor):
-            _append(node, batch)
+            _call(node, "POST", "/logs", None, batch).raise_for_status()
             for stream in streams:
                 while b"data:" not in (data := stream.recv(4096)):
                     assert data, "the node has closed a stream"
 
 
-def _stalled(node: Node, size: Size, *, has_topics: bool) -> None:
+def _stalled(node: Node, size: Size, *, has_topics: bool, has_tls: bool = False) -> None:
     """Subscribers stop reading, and large entries are appended to the log or to their topics."""
     topics = [f"user-{number}" if has_topics else None for number in range(size.subscribers)]
     queries = (f"topic={topic}" if topic else "" for topic in topics)
     entries = [{"message": LARGE_MESSAGE, "topic": topic} for topic in topics]
     del entries[len(entries) * size.factor // 10 :]
-    with _subscribed(node, queries):
+    tls = _start(node, has_tls=has_tls)
+    with _subscribed(node, queries, tls):
         for first in range(0, len(entries), 10):
-            _append(node, entries[first : first + 10])
+            _call(node, "POST", "/logs", tls, entries[first : first + 10]).raise_for_status()
 
 
 def _topic_read(node: Node, size: Size) -> None:
     """One client reads half of a log with batches of 10,000 entries by topic."""
     start_filled(node, size.entries * size.factor, 10_000)
-    call("GET", f"{node.url}/logs?topic=busy&with=time", timeout_s=DEADLINE_S).raise_for_status()
+    _call(node, "GET", "/logs?topic=busy&with=time", None).raise_for_status()
 
 
 SCENARIOS: dict[str, Callable[[Node, Size], object]] = {
-    "idle": lambda node, _: start(node, until="/readyz"),
+    "idle": lambda node, _: _start(node),
     "subscribers on their own topics": _own_topics,
-    "stalled subscribers of the log": lambda node, size: _stalled(node, size, has_topics=False),
-    "stalled subscribers of topics": lambda node, size: _stalled(node, size, has_topics=True),
+    "stalled subscribers of the log": partial(_stalled, has_topics=False),
+    "stalled subscribers of the log, TLS": partial(_stalled, has_topics=False, has_tls=True),
+    "stalled subscribers of topics": partial(_stalled, has_topics=True),
+    "stalled subscribers of topics, TLS": partial(_stalled, has_topics=True, has_tls=True),
     "a topic read from large batches": _topic_read,
 }
 

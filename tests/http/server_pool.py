@@ -81,12 +81,14 @@ class Server:
         sweep_interval_s=1.0,
         grace_s=0.5,
         default_timeout_s=None,
+        certificate=None,
     ):
         self._role = role
         self._limits = limits or Limits()
         self._default_timeout_s = default_timeout_s
         self._serve_options = {
             "timeouts": timeouts, "sweep_interval_s": sweep_interval_s, "grace_s": grace_s,
+            "certificate": certificate,
         }  # fmt: skip
         self._is_listening = threading.Event()
         self._is_stop_requested = False

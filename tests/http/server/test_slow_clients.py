@@ -289,6 +289,9 @@ def test_stalled_subscribers_with_different_chunks_are_closed_oldest_first(large
         assert budget.size <= budget.limit
         assert streams[1].ids(140) == list(range(21, 161))
         assert streams[2].ids(120) == list(range(41, 161))
+        received = streams[0].ids_to_the_end()
+        with Stream(large.port, headers={"Last-Event-ID": str(len(received))}) as resumed:
+            assert received + resumed.ids(160 - len(received)) == list(range(1, 161))
 
 
 def test_disconnect_frees_a_stalled_response_without_a_garbage_collection(large, request):
