@@ -821,7 +821,7 @@ def test_five_nodes_fit_a_small_screen_and_rows_show_topic_and_time(
     console.close()
 
 
-def test_search_finds_an_old_match_and_can_be_stopped(tmp_path: Path, browser: Browser) -> None:
+def test_search_finds_old_matches_page_by_page_and_can_be_stopped(tmp_path: Path, browser: Browser) -> None:
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         cluster.start_all()
         append_to(cluster, "first", "the needle")
@@ -834,6 +834,19 @@ def test_search_finds_an_old_match_and_can_be_stopped(tmp_path: Path, browser: B
         page.press("#find", "Enter")
         console.wait_for_text("#log", "the needle")
         console.wait_for_text("#toolbar", "^1 found in the last 3,001 entries")
+        responses = []
+        page.on("response", lambda one: "contains=x" in one.url and responses.append(one))
+        page.fill("#find", "x")
+        page.press("#find", "Enter")
+        console.wait_for_text("#toolbar", "found in the last .*; scroll down")
+
+        def has_scrolled_through_all_matches():
+            page.dispatch_event("#log", "wheel", {"deltaY": 100_000})
+            return page.inner_text("#toolbar span") == "3,000 found in the last 3,001 entries"
+
+        wait_until(has_scrolled_through_all_matches, "all pages have been fetched")
+        # Only matches that were stored in the same millisecond are fetched again.
+        assert sum(len(response.json()) for response in responses) < 3 * 3000
         requests: list[Route] = []
         page.route("**/logs?*contains=*", requests.append)
         page.fill("#find", "nowhere")
