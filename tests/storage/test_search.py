@@ -11,17 +11,18 @@ from replog.storage.files import PosixFilesystem
 from replog.storage.search import SearchFilter
 from tests.storage.logs import append, open_log
 
-PIECES = ("n", "\n", "\\", '"', "ü", "\x01", "u0001", "id", "1", "}", "word", "Ü", "ß", "Word")
+PIECES = ("n", "\n", "\\", '"', "ü", "\x01", "u0001", "id", "1", "}", "word", "Ü", "ß", "Word", "É")
 TEXTS = (*PIECES, "\\n", "message", "sag", "SS", "01", ":1", "1,", "{", "d", '"}', 'n"', None)
 AUTHORS = ("ada", "ad", 'b"en', None)
 
 
-@pytest.mark.parametrize("few_matches", [1, 100])
+@pytest.mark.parametrize(("few_matches", "large_batch"), [(1, 1), (100, 100)])
 def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
-    tmp_path, monkeypatch, few_matches
+    tmp_path, monkeypatch, few_matches, large_batch
 ):
     monkeypatch.setattr(search, "SCAN_BYTES", 1)
     monkeypatch.setattr(search, "SKIP_AHEAD_MATCHES_MAX", few_matches)
+    monkeypatch.setattr(search, "LARGE_BATCH_ENTRIES_MIN", large_batch)
     random, entries = Random(1), []
     log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=1000)
     for _ in range(100):
@@ -46,8 +47,10 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
         found, search_filter = [], SearchFilter(by, text, ignores_case=fold is not str)
         while first <= last:
             remaining = among and [entry_id for entry_id in among if entry_id >= first]
-            lines, done = log.scan(first, last, search_filter, remaining)
-            found += map(json.loads, lines.splitlines())
-            first = done + 1
+            matches, lines = log.scan(first, last, search_filter, remaining)
+            step = [*map(json.loads, lines.splitlines())]
+            assert [entry["id"] for entry in step] == [*matches.ids()]
+            found += step
+            first = matches.last + 1
         assert found == expected, search_filter
     log.close()

@@ -2,43 +2,49 @@
 
 Any thread may use it. There is no index: a scan searches the stored bytes, and decodes only
 the lines that can match.
+
+A mask selects entries from a run of consecutive ids. It has one byte for each: 1 or 0.
 """
 
 from __future__ import annotations
 
 import re
-from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from functools import partial
 from io import BytesIO
 from itertools import compress, repeat
-from typing import Final, cast
+from operator import contains, ge, not_
+from time import sleep
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
 from replog.core.types import EntryId
-from replog.storage.batches import TRAILER_LINE_PATTERN
 from replog.storage.format import (
     ENTRY_END,
     ENTRY_PREFIX,
-    HEADER_PREFIX,
+    TRAILER_PREFIX,
     encode_message,
     entry_prefix,
-    last_entry_id,
     parse_origin,
 )
 from replog.storage.lookup import batches_at, parse_errors_as_damage
 from replog.storage.segment_set import SegmentSet
 
 SCAN_BYTES: Final = 512 * 1024
-"""A scan step reads this much, or one batch if larger. It holds the GIL for about 1 ms."""
+"""A scan step reads this much, or one batch if larger. It holds the GIL for 1 to 2 ms."""
 
-SKIP_AHEAD_MATCHES_MAX: Final = 100
+YIELDING_SCAN_BYTES: Final = 256 * 1024
+"""The size of a step that yields. It is that of a chunk of a plain read."""
+
+SKIP_AHEAD_MATCHES_MAX: Final = 50
 """After this many matches in one step, it is faster to test each line than to skip ahead."""
 
-_ENTRY_ID_PATTERN: Final = re.compile(rb'\{"id":([0-9]+),')
-_TRAILER_SPLIT_PATTERN: Final = re.compile(b"(%b)" % TRAILER_LINE_PATTERN.pattern)
+LARGE_BATCH_ENTRIES_MIN: Final = 8
+"""From this average batch size on, it is faster to search for trailers than to test each line."""
+
+_TRAILER_START: Final = TRAILER_PREFIX + b'"first":'  # Longer text is found faster.
 _JSON_ENVELOPE_FRAGMENT_PATTERN: Final = re.compile(rb"[{}]|i?d|i|:?[0-9]*,?")
 _ASCII_BYTE_VALUES: Final = bytes(range(128))
 
@@ -65,136 +71,194 @@ class SearchFilter:
     ignores_case: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Matches:
+    """The matches among the entries `first` to `last`.
+
+    Attributes:
+        mask: starts at `first`, and ends with the last match.
+    """
+
+    first: EntryId
+    last: EntryId
+    mask: bytes
+
+    def __len__(self) -> int:
+        return self.mask.count(1)
+
+    def ids(self) -> Sequence[EntryId]:
+        ids = cast("Sequence[EntryId]", range(self.first, self.first + len(self.mask)))
+        return ids if 0 not in self.mask else [*compress(ids, self.mask)]
+
+    def between(self, first: EntryId, last: EntryId) -> Matches:
+        """Return those of the matches that are from `first` to `last`."""
+        first = max(first, self.first)
+        mask = self.mask[first - self.first : max(0, last + 1 - self.first)]
+        return Matches(first, min(last, self.last), mask.rstrip(b"\0"))
+
+
 def scan(
     segment_set: SegmentSet,
     first: EntryId,
     last: EntryId,
     search_filter: SearchFilter,
-    among: Sequence[EntryId] | None = None,
-) -> tuple[bytes, EntryId]:
-    """Scan one step from `first` on. Return the matching lines and the last id scanned.
+    among: Sequence[EntryId] | bytes | None = None,
+    *,
+    is_yielding: bool = False,
+) -> tuple[Matches, bytes]:
+    """Scan one step from `first` towards `last`. Return the matches and their lines.
 
     Args:
-        among: if given, only these ids can match. They ascend, and none is below `first`.
+        among: if given, only these entries can match. It is a mask that starts at `first`, or
+            ascending ids of which none is below `first`.
+        is_yielding: make the step short and release the GIL between its stages. An append acquires
+            the GIL many times, and each time it would have to wait for a whole step.
 
     Raises:
         DamagedLogError: the entries are trimmed or fail verification.
     """
-    payload, end = batches_at(segment_set, first, SCAN_BYTES)
-    if payload.startswith(HEADER_PREFIX):
-        payload = payload[payload.find(b"\n") + 1 :]
-    last = min(last, end.head.last_id)
+    payload, end = batches_at(
+        segment_set, first, YIELDING_SCAN_BYTES if is_yielding else SCAN_BYTES
+    )
+    count, last = end.head.last_id + 1 - first, min(last, end.head.last_id)
     with parse_errors_as_damage(segment_set, first):
-        payload = payload[payload.index(entry_prefix(first)) :]
-        author = search_filter.by
-        has_author = author is not None and encode_message(author) in payload
-        parts = (_TRAILER_SPLIT_PATTERN if has_author else TRAILER_LINE_PATTERN).split(payload)
-        batches = parts[::2] if has_author else parts
-        lines = b"".join(batches)
-        if lines.count(ENTRY_END) != end.head.last_id + 1 - first:
+        batches = _split_batches(payload[payload.index(entry_prefix(first)) :], count)
+        if batches.entry_count != count:
             raise ValueError("entry lines are missing")
-        if author is not None:
-            lines = _filter_by_author(batches, parts[1::2], author) if has_author else b""
-        if last < end.head.last_id:
-            lines = lines_between(lines, first, last)
-        if among is not None and len(among := among[: bisect_right(among, last)]) <= last - first:
-            lines = lines_with_ids(lines, among)
-        if search_filter.contains is not None:
-            select = (
-                _filter_by_text_ignoring_case if search_filter.ignores_case else _filter_by_text
+        if is_yielding:
+            sleep(0)
+        mask = _mask_of(among, first, last).ljust(count, b"\0")
+        if (author := search_filter.by) is not None:
+            by_author = _mask_of_author(batches, author, first)
+            mask = (int.from_bytes(mask) & int.from_bytes(by_author)).to_bytes(count)
+        lines = _select_lines(batches.lines, mask)
+        if lines and (text := search_filter.contains) is not None:
+            with_text = _mask_of_text(
+                lines, mask.count(1), text, ignores_case=search_filter.ignores_case
             )
-            lines = select(lines, search_filter.contains)
-    return lines, last
+            mask, lines = narrow(mask, with_text), _select_lines(lines, with_text)
+    return Matches(first, last, mask.rstrip(b"\0")), lines
 
 
-def entry_ids(lines: bytes) -> Sequence[EntryId]:
-    """Return the ids of entry lines that are sorted by id."""
-    if lines:
-        consecutive = range(_id_at(lines, 0), last_entry_id(lines) + 1)
-        if len(consecutive) == lines.count(ENTRY_END):
-            return cast("Sequence[EntryId]", consecutive)
-    return cast("Sequence[EntryId]", [*map(int, _ENTRY_ID_PATTERN.findall(lines))])
+class _Batches(NamedTuple):
+    """The entry lines of consecutive batches, and each batch's number of entries and trailer.
+
+    The trailers are in the form that `_split_lines` returns.
+    """
+
+    lines: bytes
+    entry_count: int
+    sizes: Iterable[int]
+    trailers: Iterable[str]
 
 
-def lines_between(lines: bytes, first: EntryId, last: EntryId) -> bytes:
-    """Return the lines with ids from `first` to `last`. The lines must be sorted by id."""
-    offsets, key = range(len(lines)), partial(_id_at, lines)
-    return lines[bisect_left(offsets, first, key=key) : bisect_right(offsets, last, key=key)]
+def _split_batches(payload: bytes, entry_count: int) -> _Batches:
+    first_batch, *rest = payload.split(_TRAILER_START, entry_count // LARGE_BATCH_ENTRIES_MIN)
+    if len(rest) < entry_count // LARGE_BATCH_ENTRIES_MIN:
+        parts = [part.partition(b"\n") for part in rest]
+        batches = [first_batch, *(batch for _, _, batch in parts)][:-1]
+        sizes = [batch.count(ENTRY_END) for batch in batches]
+        return _Batches(
+            b"".join(batches),
+            sum(sizes),
+            sizes,
+            ((_TRAILER_START + trailer[:-1]).decode("latin-1") for trailer, _, _ in parts),
+        )
+    lines = _split_lines(payload)
+    # Trailers sort before entry lines, and comparing is the fastest way to tell them apart.
+    is_entry = bytes(map(ge, lines, repeat(ENTRY_PREFIX.decode())))
+    return _Batches(
+        "}\n".join([*compress(lines, is_entry), ""]).encode("latin-1"),
+        is_entry.count(1),
+        map(len, is_entry.split(b"\0")[:-1]),
+        compress(lines, map(not_, is_entry)),
+    )
 
 
-def lines_with_ids(lines: bytes, ids: Sequence[EntryId]) -> bytes:
-    """Return the lines whose id is in `ids`. The lines must be sorted by id."""
-    return b"".join(compress(BytesIO(lines), map(set(ids).__contains__, entry_ids(lines))))
+def _split_lines(data: bytes) -> list[str]:
+    """Return the lines without their last two bytes, decoded as Latin-1, which keeps each byte.
+
+    `in` is several times faster on short strings than on short bytes.
+    """
+    lines = data.decode("latin-1").split("}\n")
+    lines.pop()
+    return lines
 
 
-def _id_at(lines: bytes, offset: int) -> EntryId:
-    """Return the id of the line that contains the byte at `offset`."""
-    start = lines.rfind(b"\n", 0, offset) + 1 + len(ENTRY_PREFIX)
-    return EntryId(int(lines[start : lines.index(b",", start)]))
+def _select_lines(lines: bytes, mask: bytes) -> bytes:
+    """Return the lines that `mask` selects. It must have one byte for each line."""
+    return b"".join(compress(BytesIO(lines), mask.rstrip(b"\0"))) if 0 in mask else lines
 
 
-def _filter_by_author(batches: list[bytes], trailers: list[bytes], author: str) -> bytes:
-    """Return the lines that `author` appended, given the lines and the trailer of each batch."""
-    name = encode_message(author)
-    only_author, matches = b',"by":%b,' % name, list[bytes]()
-    for lines, trailer in zip(batches, trailers, strict=False):
-        if trailer.find(only_author) != -1:  # On short bytes, `in` takes twice as long as `find`.
-            matches.append(lines)
-        elif lines and trailer.find(name) != -1:  # A batch can hold appends of several authors.
-            entry_lines, runs = lines.splitlines(keepends=True), parse_origin(trailer).authors
-            offsets = [max(0, run_first_id - _id_at(lines, 0)) for run_first_id, _ in runs] + [
-                len(entry_lines)
-            ]
-            for index, (_, run_author) in enumerate(runs):
-                if run_author == author:
-                    matches += entry_lines[offsets[index] : offsets[index + 1]]
-    return b"".join(matches)
+def narrow(mask: bytes, selection: bytes) -> bytes:
+    """Replace the ones in `mask` with the bytes of `selection`, in order."""
+    return mask.replace(b"\1", b"%c") % tuple(selection) if 0 in mask else selection
 
 
-def _filter_by_text(lines: bytes, text: str) -> bytes:
-    """Return the lines whose message contains `text`.
+def _mask_of(among: Sequence[EntryId] | bytes | None, first: EntryId, last: EntryId) -> bytes:
+    count = last + 1 - first
+    if isinstance(among, bytes):
+        return among[:count]
+    if among is None or len(among := among[: bisect_right(among, last)]) == count:
+        return b"\1" * count
+    mask = bytearray(count)
+    for entry_id in among:
+        mask[entry_id - first] = 1
+    return bytes(mask)
+
+
+def _mask_of_author(batches: _Batches, author: str, first: EntryId) -> bytes:
+    name = encode_message(author).decode("latin-1")
+    only_author, mask = f',"by":{name},', bytearray()
+    for size, trailer in zip(batches.sizes, batches.trailers, strict=True):
+        if only_author in trailer:
+            mask += b"\1" * size
+        elif name not in trailer:
+            mask += b"\0" * size
+        else:  # A batch can hold appends of several authors.
+            runs, is_author = parse_origin(trailer.encode("latin-1") + ENTRY_END).authors, False
+            stop = first + len(mask) + size
+            for run_first_id, run_author in (*runs, (stop, None)):
+                mask += bytes([is_author]) * (min(run_first_id, stop) - first - len(mask))
+                is_author = run_author == author
+    return bytes(mask)
+
+
+def _mask_of_text(lines: bytes, count: int, text: str, *, ignores_case: bool) -> bytes:
+    """Select those of `count` lines whose message contains `text`.
 
     Messages are stored as canonical JSON, so each match contains the encoded text.
     """
+    if ignores_case:
+        text = text.casefold()
+        lines = _fold_case(lines, text)
     encoded = encode_message(text)[1:-1]
-    found = _lines_containing(encoded, lines, searched=lines)
-    if _may_be_false_match(encoded, found):
-        matches = [text in entry.message for entry in _decode_entries(found)]
-        return b"".join(compress(BytesIO(found), matches))
-    return found
+    mask = _mask_of_bytes(lines, count, encoded)
+    if 1 in mask and _may_be_false_match(encoded, lines):
+        entries = _decode_entries(_select_lines(lines, mask))
+        return narrow(mask, bytes([text in entry.message for entry in entries]))
+    return mask
 
 
-def _filter_by_text_ignoring_case(lines: bytes, text: str) -> bytes:
-    folded = text.casefold()
-    encoded = encode_message(folded)[1:-1]
+def _fold_case(lines: bytes, folded_text: str) -> bytes:
+    """Fold the case of `lines` as far as a search for `folded_text` needs it."""
     non_ascii = "" if lines.isascii() else lines.translate(None, _ASCII_BYTE_VALUES).decode()
-    if non_ascii == non_ascii.casefold():  # `lower` suffices here, and is ten times faster.
-        lowered = lines.lower()
-        found = _lines_containing(encoded, lines, searched=lowered)
-        if not found or not _may_be_false_match(encoded, lowered):
-            return found
-        lines = found
-    matches = [folded in entry.message.casefold() for entry in _decode_entries(lines)]
-    return b"".join(compress(BytesIO(lines), matches))
+    folded = non_ascii.casefold()
+    # A few letters fold to ASCII, such as ß to ss.
+    if folded == non_ascii or (folded_text.isascii() and not folded.encode("ascii", "ignore")):
+        return lines.lower()  # This is ten times faster.
+    return lines.decode().casefold().encode()
 
 
-def _lines_containing(encoded: bytes, lines: bytes, *, searched: bytes) -> bytes:
-    """Return the lines that contain `encoded`.
-
-    The search runs on `searched`, which is `lines` or a case-folded copy with the same offsets.
-    """
-    matches, stop = list[bytes](), 0
-    while len(matches) < SKIP_AHEAD_MATCHES_MAX:
-        if (index := searched.find(encoded, stop)) == -1:
-            return b"".join(matches)
-        start, stop = lines.rfind(b"\n", 0, index) + 1, lines.index(b"\n", index) + 1
-        matches.append(lines[start:stop])
-    offsets = [*map(bytes.find, BytesIO(searched[stop:]), repeat(encoded))]
-    if -1 not in offsets:
-        return b"".join([*matches, lines[stop:]])
-    return b"".join(
-        [*matches, *compress(BytesIO(lines[stop:]), [index != -1 for index in offsets])]
-    )
+def _mask_of_bytes(lines: bytes, count: int, encoded: bytes) -> bytes:
+    """Select those of `count` lines that contain `encoded`."""
+    mask, stop = bytearray(), 0
+    for _ in range(SKIP_AHEAD_MATCHES_MAX):
+        if (index := lines.find(encoded, stop)) == -1:
+            return bytes(mask.ljust(count, b"\0"))
+        mask += bytes(lines.count(ENTRY_END, stop, index)) + b"\1"
+        stop = lines.index(b"\n", index) + 1
+    return bytes(map(contains, _split_lines(lines), repeat(encoded.decode("latin-1"))))
 
 
 def _may_be_false_match(encoded: bytes, lines: bytes) -> bool:

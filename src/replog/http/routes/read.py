@@ -171,7 +171,7 @@ async def _search_range(
         start = (await search.page_bounds(first, end, 0))[1] or NO_ENTRY
     if not start:
         return _NO_MATCH
-    if request.limit is None:
+    if request.limit is None or request.limit > end - start:  # The page holds every match.
         return _MatchRange(start, await search.first_id_of_last_n_matches(1, start, end), None)
     return _MatchRange(start, *await search.page_bounds(start, end, request.limit))
 
