@@ -821,7 +821,7 @@ def test_five_nodes_fit_a_small_screen_and_rows_show_topic_and_time(
     console.close()
 
 
-def test_search_finds_old_matches_page_by_page_and_can_be_stopped(tmp_path: Path, browser: Browser) -> None:
+def test_search_finds_old_matches_page_by_page_and_can_be_stopped(tmp_path, browser):
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         cluster.start_all()
         append_to(cluster, "first", "the needle")

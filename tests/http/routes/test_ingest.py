@@ -146,6 +146,15 @@ def test_small_body_that_is_slow_to_parse_is_parsed_in_the_thread(body):
     assert [name.startswith("replog-ingest") for name in threads] == [True]
 
 
+@pytest.mark.parametrize(
+    "body", [b"[%b0]" % (b"0," * 1001), b"[]\n" * 1001], ids=["array", "lines"]
+)
+def test_small_body_with_many_records_is_not_tried_on_the_event_loop(master, body):
+    with patch("replog.http.routes.ingest.parse_batches", wraps=parse_batches) as parse:
+        assert post(master, body).status == 200
+    assert [call.kwargs for call in parse.call_args_list] == [{}]
+
+
 def test_otlp_response_is_empty_in_the_encoding_of_the_request(master):
     for media_type, body in (("application/json", b"{}"), ("application/x-protobuf", b"")):
         response = post(master, body, "/ingest/t/v1/logs", {"Content-Type": media_type})

@@ -6,14 +6,17 @@ import json
 import random
 import tracemalloc
 import zlib
+from functools import partial
+from unittest.mock import Mock
 
+import msgspec
 import pytest
 from google.protobuf.json_format import MessageToJson, ParseDict
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
 from replog.http.limits import Limits
 from replog.http.problems import HttpError
-from replog.http.routes import ingest_body, ingest_json
+from replog.http.routes import ingest_body, ingest_json, ingest_otlp
 from replog.http.routes.ingest_body import PROTOBUF_MEDIA_TYPE, Delivery, inflate, parse_batches
 
 JSON = "application/json"
@@ -83,6 +86,39 @@ def test_scanner_finds_the_values_that_the_standard_library_wrote(monkeypatch):
         sequence = rng.choice(" \n").join(json.dumps(item, indent=indent) for item in values)
         assert [*map(json.loads, ingest_json.array_elements(array))] == values
         assert [*map(json.loads, ingest_json.split_values(sequence.encode()))] == values
+
+
+def compact_or_error(compact, text):
+    try:
+        return compact(text)
+    except msgspec.DecodeError:
+        return None
+
+
+def test_value_that_is_compacted_in_pieces_gives_the_same_result_as_at_once(monkeypatch):
+    monkeypatch.setattr(ingest_json, "_WHOLE_VALUE_BYTES_MAX", 0)
+    rng, at_once = random.Random(1), partial(msgspec.json.format, indent=-1)
+    for _ in range(3000):
+        monkeypatch.setattr(ingest_json, "_PIECE_BYTES", rng.randrange(1, 9))
+        value = {str(key): random_value(rng) for key in range(rng.randrange(4))}
+        text = json.dumps(value, indent=rng.choice([None, 1])).encode()
+        assert ingest_json.compact(text) == at_once(text)
+        offset, other = rng.randrange(len(text)), rng.choice([b"", *b', " \\ [ ] { } : 0'.split()])
+        text = text[:offset] + other + text[offset + rng.randrange(2) :]
+        assert compact_or_error(ingest_json.compact, text) == compact_or_error(at_once, text), text
+
+
+@pytest.mark.parametrize("element", [b"0", b"[[]]", b'"a,\\""', b'{"k":",","l":1}'])
+def test_large_value_is_never_compacted_in_one_call(monkeypatch, element):
+    monkeypatch.setattr(ingest_json, "_WHOLE_VALUE_BYTES_MAX", 1000)
+    monkeypatch.setattr(ingest_json, "_PIECE_BYTES", 100)
+    monkeypatch.setattr(msgspec.json, "format", spy := Mock(wraps=msgspec.json.format))
+    body = b'{"a":[%b]}' % b",".join([element] * 1000)
+    assert records(body) == [body.decode()]
+    with pytest.raises(HttpError) as refused:
+        batches(body[:-2] + b",x]}")
+    assert f"(byte {len(body) - 1})" in refused.value.problem.detail
+    assert max(len(call.args[0]) for call in spy.call_args_list) < 150
 
 
 def test_split_applies_only_to_objects_with_that_array():
@@ -209,6 +245,9 @@ def test_otlp_ids_in_base64_are_stored_in_hex():
 @pytest.mark.parametrize(
     ("name", "other"),
     [
+        ("resourceLogs", "resource_logs"),
+        ("severityNumber", "severity_number"),
+        ("stringValue", "string_value"),
         ("scopeLogs", "instrumentationLibraryLogs"),
         ("scopeLogs", "scope_logs"),
         ("logRecords", "log_records"),
@@ -216,8 +255,27 @@ def test_otlp_ids_in_base64_are_stored_in_hex():
     ],
 )
 def test_otlp_records_under_another_name_are_refused_and_not_dropped(name, other):
-    body = json.dumps(export({"severityNumber": 9})).replace(name, other)
-    assert refusal_status(batches, body.encode(), is_otlp=True) == 400
+    body = json.dumps(export({"severityNumber": 9}))
+    for spelling in (other, f'{other}": [{{}}], "{name}'):
+        assert refusal_status(batches, body.replace(name, spelling).encode(), is_otlp=True) == 400
+    assert len(records(body.replace(name, f'{other}": [], "{name}').encode(), is_otlp=True)) == 1
+
+
+@pytest.mark.parametrize("name", ["resourceLogs", "scopeLogs", "logRecords"])
+def test_otlp_records_in_a_repeated_field_are_refused_and_not_dropped(name):
+    body = json.dumps(export({"body": {"stringValue": '"logRecords":[{'}}))
+    assert len(records(body.encode(), is_otlp=True)) == 1
+    repeated = body.replace(f'"{name}": [', f'"{name}": [{{"logRecords": [{{}}]}}], "{name}": [')
+    assert refusal_status(batches, repeated.encode(), is_otlp=True) == 400
+
+
+def test_long_otlp_text_is_encoded_in_chunks(monkeypatch):
+    monkeypatch.setattr(ingest_otlp, "_TEXT_CHUNK_CHARS", 10)
+    monkeypatch.setattr(ingest_otlp, "encode", encode := Mock(wraps=ingest_otlp.encode))
+    text = 'a\x01"é😀' * 9
+    [record] = records(json.dumps(export({"body": {"stringValue": text}})).encode(), is_otlp=True)
+    assert json.loads(record)["body"] == text
+    assert max(len(call.args[0]) for call in encode.call_args_list) == 10
 
 
 def test_malformed_otlp_is_refused():

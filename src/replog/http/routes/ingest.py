@@ -73,6 +73,11 @@ INLINE_PARSE_BYTES_MAX: Final = 32 * 1024
 Parsing a small body costs about as much as handing it to a thread.
 """
 
+INLINE_PARSE_SEPARATORS_MAX: Final = 1000
+"""A body with more commas and newlines goes to the thread: each may begin a record, which takes
+1 to 5 microseconds to parse.
+"""
+
 _FIELD_NAME_PATTERN = r'[^"\\\x00-\x1f]+'
 _SPLIT_PARAMETER = Parameter(
     "split",
@@ -263,7 +268,9 @@ class IngestRoute:
 
     def _parse_inline(self, body: bytes, delivery: Delivery) -> list[IngestBatch] | None:
         """Parse a small body on the event loop. Return None to leave it to the parser thread."""
-        if len(body) <= self._inline_bytes_max and not delivery.is_otlp:
+        if len(body) > self._inline_bytes_max or delivery.is_otlp:
+            return None
+        if len(body) - len(body.translate(None, b",\n")) <= INLINE_PARSE_SEPARATORS_MAX:
             with suppress(HttpError):
                 return parse_batches(body, delivery, self._limits, is_inline=True)
         return None

@@ -4,8 +4,8 @@ msgspec validates and compacts each value. It cannot stop after one value of sev
 number of elements, so `_split_by_brackets` finds the boundaries in those cases. Invalid JSON raises
 `msgspec.DecodeError`, or `RecursionError` if it is nested too deeply.
 
-msgspec holds the GIL while it reads one value: about 40 ms for 16 MiB of typical records, and
-150 ms for 16 MiB of one-digit numbers.
+msgspec holds the GIL for a whole call, which blocks the event loop. `compact` is the slowest kind
+of call, so it reads a large value in pieces.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import codecs
 import re
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
 
 import msgspec
 
@@ -23,6 +22,18 @@ _DECODED_ELEMENTS_MAX = 400_000
 
 msgspec needs about 50 bytes for each element, and `[0,0,…]` can have millions of them.
 """
+
+_WHOLE_VALUE_BYTES_MAX = 2 * 1024 * 1024
+"""`compact` reads up to this much at once. That takes 4 ms for typical JSON, and 20 ms at worst."""
+
+_PIECE_BYTES = 256 * 1024
+
+_STRUCTURAL_BYTES_MAX = 2 * _PIECE_BYTES
+"""A piece with more brackets and quotes is invalid: valid JSON has few between two commas."""
+
+_NON_STRUCTURAL_BYTES = bytes(byte for byte in range(256) if byte not in b'"[]{}')
+_CLOSING_BRACKETS = bytes.maketrans(b"[{", b"]}")
+_ERROR_OFFSET = re.compile(r"(?<=\(byte )[0-9]+")
 
 _VALUE_START = re.compile(rb"[^ \t\r\n]")
 _ELEMENT_START = re.compile(rb"[^ \t\r\n,]")
@@ -46,8 +57,67 @@ _SURROGATE_ESCAPE_PATTERN = re.compile(
 
 _decode_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
-compact: partial[bytes] = partial(msgspec.json.format, indent=-1)
-"""Validate one JSON value, and remove the white space between its tokens."""
+
+def compact(text: bytes) -> bytes:
+    """Validate one JSON value, and remove the white space between its tokens."""
+    if len(text) <= _WHOLE_VALUE_BYTES_MAX:
+        return msgspec.json.format(text, indent=-1)
+    return b"".join(_compact_pieces(text))
+
+
+def _compact_pieces(text: bytes) -> Iterator[bytes]:
+    """Cut `text` after commas, and compact each piece within brackets that make it a JSON value.
+
+    For example, `{"a":[1,2]}` is read as `{"a":[1,0]}` and `{"":[0,2]}`.
+    """
+    masked, start, prefix, brackets = _mask_escapes(text), 0, b"", bytearray()
+    while end := _end_of_piece(masked, start):
+        _track_open_brackets(brackets, masked[start:end])
+        suffix = b'"":0' if brackets.endswith(b"{") else b"0"
+        suffix += brackets[::-1].translate(_CLOSING_BRACKETS)
+        yield _compact_piece(prefix, text[start:end] + suffix, start).removesuffix(suffix)
+        start, prefix = end, bytes(brackets).replace(b"{", b'{"":') + b"0,"
+    yield _compact_piece(prefix, text[start:], start)
+
+
+def _end_of_piece(masked: bytearray, start: int) -> int:
+    """Return the offset after the comma that ends the piece at `start`, or 0 for the last piece."""
+    offset = start + _PIECE_BYTES
+    while end := masked.find(b",", offset) + 1:
+        if masked.count(b'"', start, end) % 2 == 0:
+            break
+        start = offset = masked.find(b'"', end) + 1 or len(masked)  # The comma is in a string.
+    return end
+
+
+def _track_open_brackets(brackets: bytearray, masked: bytearray) -> None:
+    """Update the stack of open `brackets` with a piece that starts and ends outside strings."""
+    structure = masked.translate(None, _NON_STRUCTURAL_BYTES)[:_STRUCTURAL_BYTES_MAX]
+    outside_strings = b"".join(bytes(structure).replace(b'""', b"").split(b'"')[::2])
+    for bracket in outside_strings.replace(b"[]", b"").replace(b"{}", b""):
+        if bracket in b"[{":
+            brackets.append(bracket)
+        else:
+            del brackets[-1:]
+
+
+def _compact_piece(prefix: bytes, piece: bytes, offset: int) -> bytes:
+    """Compact a piece that starts at `offset` of a value. Errors give offsets in the value."""
+    try:
+        return msgspec.json.format(prefix + piece, indent=-1).removeprefix(prefix)
+    except msgspec.DecodeError as error:
+        shift = offset - len(prefix)
+        message = _ERROR_OFFSET.sub(lambda number: str(int(number[0]) + shift), str(error))
+        raise msgspec.DecodeError(message) from error
+
+
+def _mask_escapes(text: bytes) -> bytearray:
+    """Return a copy of `text` with escaped quotes and backslashes blanked out."""
+    masked = bytearray()
+    for offset in range(0, len(text), _CHUNK_BYTES):  # Other threads can take the GIL in between.
+        chunk = masked[-1:] + text[offset : offset + _CHUNK_BYTES]  # An escape can span two chunks.
+        masked[-1:] = chunk.replace(b"\\\\", b"__").replace(b'\\"', b"__")
+    return masked
 
 
 def escape_invalid_utf8(data: bytes, *, is_json: bool) -> bytes:
@@ -105,13 +175,7 @@ def array_elements(array: bytes) -> Iterator[bytes]:
 
 def _split_by_brackets(text: bytes, value_start: re.Pattern[bytes]) -> Iterator[bytes]:
     """Cut `text` into values by counting brackets. The values are not validated."""
-    # `masked` is a copy of `text` with escaped quotes and backslashes blanked out. It is built in
-    # chunks so that other threads can take the GIL.
-    masked = bytearray()
-    for offset in range(0, len(text), _CHUNK_BYTES):
-        chunk = masked[-1:] + text[offset : offset + _CHUNK_BYTES]  # An escape can span two chunks.
-        masked[-1:] = chunk.replace(b"\\\\", b"__").replace(b'\\"', b"__")
-    end = 0
+    masked, end = _mask_escapes(text), 0
     while match := value_start.search(masked, end):
         start, end, depth = match.start(), len(text), 0
         tokens = _BRACKET_OR_OTHER_TEXT if match[0] in b"[{" else _SCALAR_PATTERN

@@ -6,11 +6,12 @@ read only when it is needed and is written as text at once, so no tree of object
 
 from __future__ import annotations
 
+import re
 import struct
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
-from itertools import chain
+from operator import attrgetter
 from typing import Final, Protocol, Self
 
 import msgspec
@@ -23,6 +24,8 @@ _DEPTH_MAX: Final = 100
 
 _NESTED_COPY_BYTES_MAX: Final = 32 * 1024 * 1024
 """The limit on a value's size times its depth, because each level of nesting copies the value."""
+
+_TEXT_CHUNK_CHARS: Final = 256 * 1024
 
 _FIELD_NUMBERS: Final = {
     "resourceLogs": 1, "resource": 1, "scopeLogs": 2, "scope": 1, "name": 1, "logRecords": 2,
@@ -128,18 +131,28 @@ def _read_varint(data: memoryview, offset: int) -> tuple[int, int]:
     raise ValueError("a protobuf number is incomplete")
 
 
-_REJECTED_FIELD_NAMES: Final = {
-    "scopeLogs": ("scope_logs", "instrumentationLibraryLogs"),
-    "logRecords": ("log_records", "logs"),
+_CORRECT_NAMES: Final = {
+    **{
+        re.sub("(?=[A-Z])", "_", name).lower(): name
+        for name in _FIELD_NUMBERS
+        if not name.islower()
+    },
+    "instrumentationLibraryLogs": "scopeLogs",
+    "instrumentation_library_logs": "scopeLogs",
+    "logs": "logRecords",
 }
-"""Wrong spellings of each JSON field. Using one instead of the correct name is an error.
+"""Wrong spellings of JSON fields, with the correct names. A value under one of them is an error.
 
 They come from the .proto files and from OTLP drafts. Ignoring them like other unknown fields would
-silently drop records.
+silently drop records or their content.
 """
 
+_RECORD_LIST_START: Final = re.compile(rb'"logRecords"\s*+:\s*+\[\s*+\{')
+
 _NULL: Final = msgspec.Raw(b"null")
-_JSON_NAMES: Final = (*_FIELD_NUMBERS, *chain.from_iterable(_REJECTED_FIELD_NAMES.values()))
+_JSON_NAMES: Final = (*_FIELD_NUMBERS, *_CORRECT_NAMES)
+_misspelled_values = attrgetter(*_CORRECT_NAMES)
+_NO_MISSPELLED_VALUES: Final = (_NULL,) * len(_CORRECT_NAMES)
 _decode_fields = msgspec.json.Decoder(
     msgspec.defstruct("_Fields", [(name, msgspec.Raw, _NULL) for name in _JSON_NAMES], gc=False)
 ).decode
@@ -154,6 +167,10 @@ class _JsonMessage:
     def __init__(self, data: bytes | msgspec.Raw) -> None:
         self._fields = _decode_fields(data)
         self.size = len(data)
+        if _misspelled_values(self._fields) != _NO_MISSPELLED_VALUES:
+            for wrong, name in _CORRECT_NAMES.items():
+                if bytes(self._get(wrong, b"[]")) != b"[]":
+                    raise ValueError(f"the field {wrong} must be named {name}")
 
     def _get(self, name: str, default: bytes) -> msgspec.Raw:
         value: msgspec.Raw = getattr(self._fields, name)
@@ -166,9 +183,6 @@ class _JsonMessage:
         return type(self)(self._get(name, b"{}"))
 
     def repeated(self, name: str, _number: int | None = None, /) -> Iterator[Self]:
-        for other in _REJECTED_FIELD_NAMES.get(name, ()):
-            if self.has(other) and not self.has(name):
-                raise ValueError(f"the field {other} must be named {name}")
         array = bytes(self._get(name, b"[]"))
         if not array.startswith(b"["):
             raise ValueError(f"{name} is not an array")
@@ -207,11 +221,13 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
     )
     if not request.has("resourceLogs") and (compact(body or b"{}") != b"{}" if is_json else body):
         raise ValueError("it has no resourceLogs")  # Otherwise records would be dropped silently.
+    unread_lists = sum(1 for _ in _RECORD_LIST_START.finditer(body)) if is_json else 0
     for resource_logs in request.repeated("resourceLogs"):
         resource = _encode_key_values(resource_logs.submessage("resource").repeated("attributes"))
         for scope_logs in resource_logs.repeated("scopeLogs"):
             scope = scope_logs.submessage("scope").text("name")
-            for record in scope_logs.repeated("logRecords"):
+            for index, record in enumerate(scope_logs.repeated("logRecords")):
+                unread_lists -= index == 0
                 fields = {
                     "time": _format_time(record.nanoseconds("timeUnixNano")),
                     "observed_time": _format_time(record.nanoseconds("observedTimeUnixNano")),
@@ -233,6 +249,8 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
                     "resource": _raw_json_unless_empty(b"{}", resource),
                 }
                 yield encode({name: value for name, value in fields.items() if value})
+    if unread_lists > 0:  # Of a repeated JSON field, the parser keeps only the last value.
+        raise ValueError("a field with log records is repeated, or is not inside scopeLogs")
 
 
 def _raw_json_unless_empty(empty: bytes, value: bytes) -> msgspec.Raw | None:
@@ -257,7 +275,7 @@ def _encode_any_value(value: _OtlpMessage, depth: int) -> bytes:
         case "kvlistValue":
             return _encode_key_values(value.submessage(name).repeated("values"), depth + 1)
         case "stringValue":
-            plain = value.text(name)
+            return _encode_text(value.text(name))
         case "boolValue":
             plain = bool(value.integer(name))
         case "intValue":
@@ -272,9 +290,18 @@ def _encode_any_value(value: _OtlpMessage, depth: int) -> bytes:
     return encode(plain)
 
 
+def _encode_text(text: str) -> bytes:
+    """Encode a JSON string. Other threads can take the GIL between the chunks of a long one."""
+    if len(text) <= _TEXT_CHUNK_CHARS:
+        return encode(text)
+    starts = range(0, len(text), _TEXT_CHUNK_CHARS)
+    chunks = [encode(text[start : start + _TEXT_CHUNK_CHARS])[1:-1] for start in starts]
+    return b"".join([b'"', *chunks, b'"'])
+
+
 def _encode_key_values(pairs: Iterable[_OtlpMessage], depth: int = 0) -> bytes:
     fields = (
-        encode(pair.text("key")) + b":" + _encode_any_value(pair.submessage("value"), depth)
+        _encode_text(pair.text("key")) + b":" + _encode_any_value(pair.submessage("value"), depth)
         for pair in pairs
     )
     return b"{%b}" % _join_with_commas(fields)
