@@ -89,24 +89,30 @@ def _wait_with_streams(subscribers, count, send_nowait, selection=WHOLE_LOG):
     return [asyncio.create_task(follow()) for _ in range(count)]
 
 
-def test_later_groups_get_the_entries_that_became_visible_during_the_round():
+@pytest.mark.parametrize(
+    ("extra", "entries_per_group", "reads"),
+    [(100, [1, 101, 101, 100], 3), (101, [1, 1, 1, 101, 101, 101], 2)],
+)
+def test_later_groups_get_up_to_100_entries_that_became_visible_during_the_round(
+    extra, entries_per_group, reads
+):
     async def scenario(node, subscribers):
         count, writes = 3 * WAKE_GROUP_SIZE, []
-        node.lines, node.in_memory_entries = _lines("ab"), 1000
+        node.lines, node.in_memory_entries = _lines((1 + extra) * "a"), 1000
         node.try_read_page = Mock(wraps=node.try_read_page)
 
         def send_nowait(body):
             writes.append(body.count(b"\n"))
             if len(writes) == WAKE_GROUP_SIZE:
-                node.commit_watcher.make_visible(EntryId(2))
+                node.commit_watcher.make_visible(EntryId(1 + extra))
             return True
 
         tasks = _wait_with_streams(subscribers, count, send_nowait)
         await until(lambda: len(subscribers._waiting) == count, "all streams wait")
         node.commit_watcher.make_visible(FIRST)
-        await until(lambda: sum(writes) == 2 * count, "all streams have both entries")
-        assert writes == WAKE_GROUP_SIZE * [1] + 2 * WAKE_GROUP_SIZE * [2] + WAKE_GROUP_SIZE * [1]
-        assert node.try_read_page.call_count == 3
+        await until(lambda: sum(writes) == (1 + extra) * count, "all streams have all entries")
+        assert writes[::WAKE_GROUP_SIZE] == entries_per_group
+        assert node.try_read_page.call_count == reads
         node.stopping.set()
         assert not any(await asyncio.gather(*tasks))
 

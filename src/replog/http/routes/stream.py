@@ -118,6 +118,13 @@ WAKE_GROUP_PAUSE_S_MAX: Final = 0.003
 WAKE_ROUND_PAUSE_S_MAX: Final = 0.1
 """The longest pause after waking all subscribers, which applies when no append is pending."""
 
+ROUND_EXTRA_ENTRIES_MAX: Final = 100
+"""Direct writes include the entries that became visible during the round, up to this number.
+
+That halves the delay. At higher append rates, reading and encoding a new page for every group would
+take time from the appends.
+"""
+
 SHARED_READ_WAIT_S: Final = 0.005
 """How long to wait for a read that one group of subscribers started, before waking the next.
 
@@ -421,14 +428,14 @@ class Subscribers:
     def _try_read_chunk(self, first: EntryId, selection: StreamSelection) -> SharedChunk | None:
         """Return the selected entries from id `first` if that needs no waiting, or else None.
 
-        A small page is cheap to read again, so it includes the entries that became visible during
-        the round. That halves the delay. After a failure, the subscriber's task repeats the read
-        and reports the error.
+        If the read fails, the subscriber's task repeats it and reports the error.
         """
         if selection.topic is not None:
             read = self._cached_reads.get((selection, first, self.shown_id))
             return read.result() if read and read.done() and not read.exception() else None
         last = self._node.commit_watcher.visible_id
+        if last - self.shown_id > ROUND_EXTRA_ENTRIES_MAX:
+            last = self.shown_id
         if self._latest_page is None or self._latest_page[:2] != (first, last):
             chunk = None
             with suppress(Exception):
