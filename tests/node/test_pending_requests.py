@@ -210,6 +210,20 @@ def test_outcomes_are_delivered_in_order_except_to_abandoned_requests():
     _run(scenario)
 
 
+def test_outcome_is_delivered_once_when_it_is_requested_before_the_next_iteration():
+    async def scenario(recorder, clients):
+        outcomes = []
+        request = _begin(clients, outcomes.append)
+        await _submitted(recorder, 1)
+        clients.answer_append(request, STORED)
+        clients.deliver_outcomes()
+        assert outcomes == [STORED]
+        await asyncio.sleep(0)
+        assert outcomes == [STORED]
+
+    _run(scenario)
+
+
 def test_appends_answered_together_produce_one_measurement():
     async def scenario(recorder, clients):
         requests = [_begin(clients) for _ in range(4)]

@@ -157,8 +157,9 @@ class Follower:
                 pass  # A follower acknowledges only after the fsync, which `Persisted` reports.
             case _:
                 self._handle_slow_path_event(event, out)
-        self._advance_visible_id(out)
+        # The write comes first, so that the disk thread wakes up while the commit index is stored.
         self.state.receive_buffer.maybe_persist(self.state.now, out)
+        self._advance_visible_id(out)
         return out
 
     def _handle_slow_path_event(self, event: Event, out: list[Effect]) -> None:

@@ -456,8 +456,7 @@ class Replicator:
         for peer in self.peers:
             if peer.state is not LinkState.STREAMING:
                 continue
-            is_caught_up = peer.sent_head == state.written_head and peer.next_frame_bytes_max > 0
-            if batch_follows and is_caught_up:
+            if batch_follows and peer.sent_head == state.written_head and peer.next_frame_bytes_max:
                 continue
             self._send_commit_update(peer, out)
 

@@ -390,8 +390,9 @@ class AppendPipeline:
 
     @property
     def has_work(self) -> bool:
-        """Whether `persist_next` needs to be called: the disk is idle, or keys must be loaded."""
-        return not self._state.is_persisting or bool(self._lookups[AppendLookup.KEY_WINDOW])
+        """Whether `persist_next` needs to be called: a batch can start, or keys must be loaded."""
+        can_start_batch = self._batcher.queue and not self._state.is_persisting
+        return bool(can_start_batch or self._lookups[AppendLookup.KEY_WINDOW])
 
     def persist_next(self, out: list[Effect]) -> None:
         """Form and persist a batch from the queue, unless one is already being persisted."""
