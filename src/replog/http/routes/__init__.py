@@ -4,7 +4,7 @@ append     `POST /logs`; `append_body`, `append_readers` and `append_options` pa
 ingest     `POST /ingest/TOPIC`; the other `ingest_*` modules parse the body
 acks       `GET /logs/{id}/acks`
 read       `GET /logs`; the other `read_*` modules parse and describe the request
-stream     `GET /logs/stream`; `topic_router` wakes the subscribers of topics
+stream     `GET /logs/stream`, encoded by `stream_format`; `subscribers` and `topic_router` wake it
 topics     `/topics`
 consumers  `/consumers`
 members    `/members`

@@ -21,7 +21,7 @@ from replog.core.types import EntryId
 from replog.http.api_schema import describe_responses, describe_text_response
 from replog.http.routes.append import AppendRoute
 from replog.http.routes.ingest import IngestRoute
-from replog.http.routes.stream import Subscribers
+from replog.http.routes.subscribers import Subscribers
 from replog.node.node import Node
 from replog.node.status import Health, Role
 from replog.node.timeline import LatencyHistogram
