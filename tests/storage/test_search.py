@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from replog.core.errors import DamagedLogError
 from replog.storage import search
 from replog.storage.files import PosixFilesystem
 from replog.storage.search import SearchFilter
@@ -16,13 +17,12 @@ TEXTS = (*PIECES, "\\n", "message", "sag", "SS", "01", ":1", "1,", "{", "d", '"}
 AUTHORS = ("ada", "ad", 'b"en', None)
 
 
-@pytest.mark.parametrize(("few_matches", "large_batch"), [(1, 1), (100, 100)])
+@pytest.mark.parametrize("few_matches", [1, 100])
 def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
-    tmp_path, monkeypatch, few_matches, large_batch
+    tmp_path, monkeypatch, few_matches
 ):
     monkeypatch.setattr(search, "SCAN_BYTES", 1)
     monkeypatch.setattr(search, "SKIP_AHEAD_MATCHES_MAX", few_matches)
-    monkeypatch.setattr(search, "LARGE_BATCH_ENTRIES_MIN", large_batch)
     random, entries = Random(1), []
     log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=1000)
     for _ in range(100):
@@ -53,4 +53,18 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
             found += step
             first = matches.last + 1
         assert found == expected, search_filter
+    log.close()
+
+
+@pytest.mark.parametrize("garbage", [b"\0" * 30, b"\n" * 30], ids=["zeros", "newlines"])
+def test_scan_reports_lines_that_were_overwritten_after_verification(tmp_path, garbage):
+    log = open_log(PosixFilesystem(), directory=str(tmp_path))
+    append(log, "one", "two", "three")
+    assert len(log.scan(1, 3, SearchFilter(contains="t"))[0]) == 2
+    [path] = tmp_path.rglob("*.ndjson")
+    with path.open("r+b") as file:
+        file.seek(path.read_bytes().index(b"one"))
+        file.write(garbage)
+    with pytest.raises(DamagedLogError):
+        log.scan(1, 3, SearchFilter(contains="t"))
     log.close()

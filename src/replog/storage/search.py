@@ -11,12 +11,13 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from io import BytesIO
 from itertools import compress, repeat
-from operator import contains, ge, not_
+from operator import itemgetter, not_
 from time import sleep
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 import msgspec
 
@@ -24,7 +25,6 @@ from replog.core.types import EntryId
 from replog.storage.format import (
     ENTRY_END,
     ENTRY_PREFIX,
-    TRAILER_PREFIX,
     encode_message,
     entry_prefix,
     parse_origin,
@@ -38,13 +38,13 @@ SCAN_BYTES: Final = 512 * 1024
 YIELDING_SCAN_BYTES: Final = 256 * 1024
 """The size of a step that yields. It is that of a chunk of a plain read."""
 
-SKIP_AHEAD_MATCHES_MAX: Final = 50
+SKIP_AHEAD_MATCHES_MAX: Final = 25
 """After this many matches in one step, it is faster to test each line than to skip ahead."""
 
-LARGE_BATCH_ENTRIES_MIN: Final = 8
-"""From this average batch size on, it is faster to search for trailers than to test each line."""
+_KIND_OFFSET: Final = 2
+"""The offset of the first byte in which an entry line differs from a trailer."""
+_ENTRY_KIND_TO_ONE: Final = bytes(byte == ENTRY_PREFIX[_KIND_OFFSET] for byte in range(256))
 
-_TRAILER_START: Final = TRAILER_PREFIX + b'"first":'  # Longer text is found faster.
 _JSON_ENVELOPE_FRAGMENT_PATTERN: Final = re.compile(rb"[{}]|i?d|i|:?[0-9]*,?")
 _ASCII_BYTE_VALUES: Final = bytes(range(128))
 
@@ -122,72 +122,32 @@ def scan(
     )
     count, last = end.head.last_id + 1 - first, min(last, end.head.last_id)
     with parse_errors_as_damage(segment_set, first):
-        batches = _split_batches(payload[payload.index(entry_prefix(first)) :], count)
-        if batches.entry_count != count:
-            raise ValueError("entry lines are missing")
+        all_lines = BytesIO(payload[payload.index(entry_prefix(first)) :]).readlines()
+        is_entry = _mask_of_entries(all_lines, count)
         if is_yielding:
             sleep(0)
         mask = _mask_of(among, first, last).ljust(count, b"\0")
         if (author := search_filter.by) is not None:
-            by_author = _mask_of_author(batches, author, first)
+            by_author = _mask_of_author(all_lines, is_entry, author, first)
             mask = (int.from_bytes(mask) & int.from_bytes(by_author)).to_bytes(count)
-        lines = _select_lines(batches.lines, mask)
-        if lines and (text := search_filter.contains) is not None:
-            with_text = _mask_of_text(
-                lines, mask.count(1), text, ignores_case=search_filter.ignores_case
-            )
-            mask, lines = narrow(mask, with_text), _select_lines(lines, with_text)
-    return Matches(first, last, mask.rstrip(b"\0")), lines
+        entries = compress(all_lines, is_entry)
+        lines = [*compress(entries, mask)] if 0 in mask else [*entries]
+        joined = b"".join(lines)
+        if (text := search_filter.contains) is not None:
+            with_text = _mask_of_text(lines, joined, text, ignores_case=search_filter.ignores_case)
+            mask = narrow(mask, with_text)
+            if 0 in with_text:
+                joined = b"".join(compress(lines, with_text.rstrip(b"\0")))
+    return Matches(first, last, mask.rstrip(b"\0")), joined
 
 
-class _Batches(NamedTuple):
-    """The entry lines of consecutive batches, and each batch's number of entries and trailer.
-
-    The trailers are in the form that `_split_lines` returns.
-    """
-
-    lines: bytes
-    entry_count: int
-    sizes: Iterable[int]
-    trailers: Iterable[str]
-
-
-def _split_batches(payload: bytes, entry_count: int) -> _Batches:
-    first_batch, *rest = payload.split(_TRAILER_START, entry_count // LARGE_BATCH_ENTRIES_MIN)
-    if len(rest) < entry_count // LARGE_BATCH_ENTRIES_MIN:
-        parts = [part.partition(b"\n") for part in rest]
-        batches = [first_batch, *(batch for _, _, batch in parts)][:-1]
-        sizes = [batch.count(ENTRY_END) for batch in batches]
-        return _Batches(
-            b"".join(batches),
-            sum(sizes),
-            sizes,
-            ((_TRAILER_START + trailer[:-1]).decode("latin-1") for trailer, _, _ in parts),
-        )
-    lines = _split_lines(payload)
-    # Trailers sort before entry lines, and comparing is the fastest way to tell them apart.
-    is_entry = bytes(map(ge, lines, repeat(ENTRY_PREFIX.decode())))
-    return _Batches(
-        "}\n".join([*compress(lines, is_entry), ""]).encode("latin-1"),
-        is_entry.count(1),
-        map(len, is_entry.split(b"\0")[:-1]),
-        compress(lines, map(not_, is_entry)),
-    )
-
-
-def _split_lines(data: bytes) -> list[str]:
-    """Return the lines without their last two bytes, decoded as Latin-1, which keeps each byte.
-
-    `in` is several times faster on short strings than on short bytes.
-    """
-    lines = data.decode("latin-1").split("}\n")
-    lines.pop()
-    return lines
-
-
-def _select_lines(lines: bytes, mask: bytes) -> bytes:
-    """Return the lines that `mask` selects. It must have one byte for each line."""
-    return b"".join(compress(BytesIO(lines), mask.rstrip(b"\0"))) if 0 in mask else lines
+def _mask_of_entries(all_lines: list[bytes], count: int) -> bytes:
+    """Select the lines that are not trailers. Raise ValueError unless there are `count`."""
+    with suppress(IndexError):
+        mask = bytes(map(itemgetter(_KIND_OFFSET), all_lines)).translate(_ENTRY_KIND_TO_ONE)
+        if mask.count(1) == count:
+            return mask
+    raise ValueError("entry lines are missing")
 
 
 def narrow(mask: bytes, selection: bytes) -> bytes:
@@ -207,35 +167,39 @@ def _mask_of(among: Sequence[EntryId] | bytes | None, first: EntryId, last: Entr
     return bytes(mask)
 
 
-def _mask_of_author(batches: _Batches, author: str, first: EntryId) -> bytes:
-    name = encode_message(author).decode("latin-1")
+def _mask_of_author(all_lines: list[bytes], is_entry: bytes, author: str, first: EntryId) -> bytes:
+    name = encode_message(author).decode()
     only_author, mask = f',"by":{name},', bytearray()
-    for size, trailer in zip(batches.sizes, batches.trailers, strict=True):
+    # `in` is several times faster on short strings than on short bytes.
+    trailers = map(bytes.decode, compress(all_lines, map(not_, is_entry)))
+    for batch, trailer in zip(is_entry.split(b"\0")[:-1], trailers, strict=True):
         if only_author in trailer:
-            mask += b"\1" * size
+            mask += batch
         elif name not in trailer:
-            mask += b"\0" * size
+            mask += b"\0" * len(batch)
         else:  # A batch can hold appends of several authors.
-            runs, is_author = parse_origin(trailer.encode("latin-1") + ENTRY_END).authors, False
-            stop = first + len(mask) + size
+            runs, is_author = parse_origin(trailer.encode()).authors, False
+            stop = first + len(mask) + len(batch)
             for run_first_id, run_author in (*runs, (stop, None)):
                 mask += bytes([is_author]) * (min(run_first_id, stop) - first - len(mask))
                 is_author = run_author == author
     return bytes(mask)
 
 
-def _mask_of_text(lines: bytes, count: int, text: str, *, ignores_case: bool) -> bytes:
-    """Select those of `count` lines whose message contains `text`.
+def _mask_of_text(lines: list[bytes], joined: bytes, text: str, *, ignores_case: bool) -> bytes:
+    """Select those of `lines` whose message contains `text`. `joined` is their concatenation.
 
     Messages are stored as canonical JSON, so each match contains the encoded text.
     """
     if ignores_case:
         text = text.casefold()
-        lines = _fold_case(lines, text)
+        joined = _fold_case(joined, text)
+    searched: Iterable[bytes] = BytesIO(joined) if ignores_case else lines
     encoded = encode_message(text)[1:-1]
-    mask = _mask_of_bytes(lines, count, encoded)
-    if 1 in mask and _may_be_false_match(encoded, lines):
-        entries = _decode_entries(_select_lines(lines, mask))
+    if (mask := _mask_of_few_matches(joined, encoded, len(lines))) is None:
+        mask = bytes([index != -1 for index in map(bytes.find, searched, repeat(encoded))])
+    if 1 in mask and _may_be_false_match(encoded, joined):
+        entries = _decode_entries(b"".join(compress(BytesIO(joined), mask)))
         return narrow(mask, bytes([text in entry.message for entry in entries]))
     return mask
 
@@ -250,15 +214,15 @@ def _fold_case(lines: bytes, folded_text: str) -> bytes:
     return lines.decode().casefold().encode()
 
 
-def _mask_of_bytes(lines: bytes, count: int, encoded: bytes) -> bytes:
-    """Select those of `count` lines that contain `encoded`."""
+def _mask_of_few_matches(lines: bytes, encoded: bytes, count: int) -> bytes | None:
+    """Select those of `count` lines that contain `encoded`, or return None if many do."""
     mask, stop = bytearray(), 0
     for _ in range(SKIP_AHEAD_MATCHES_MAX):
         if (index := lines.find(encoded, stop)) == -1:
             return bytes(mask.ljust(count, b"\0"))
         mask += bytes(lines.count(ENTRY_END, stop, index)) + b"\1"
         stop = lines.index(b"\n", index) + 1
-    return bytes(map(contains, _split_lines(lines), repeat(encoded.decode("latin-1"))))
+    return None
 
 
 def _may_be_false_match(encoded: bytes, lines: bytes) -> bool:
