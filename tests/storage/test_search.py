@@ -17,12 +17,13 @@ TEXTS = (*PIECES, "\\n", "message", "sag", "SS", "01", ":1", "1,", "{", "d", '"}
 AUTHORS = ("ada", "ad", 'b"en', None)
 
 
-@pytest.mark.parametrize("few_matches", [1, 100])
+@pytest.mark.parametrize(("few_matches", "short_line"), [(1, 0), (1, 10_000), (100, 0)])
 def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
-    tmp_path, monkeypatch, few_matches
+    tmp_path, monkeypatch, few_matches, short_line
 ):
     monkeypatch.setattr(search, "SCAN_BYTES", 1)
     monkeypatch.setattr(search, "SKIP_AHEAD_MATCHES_MAX", few_matches)
+    monkeypatch.setattr(search, "SHORT_LINE_BYTES", short_line)
     random, entries = Random(1), []
     log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=1000)
     for _ in range(100):
@@ -56,8 +57,12 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
     log.close()
 
 
+@pytest.mark.parametrize("short_line", [0, 10_000])
 @pytest.mark.parametrize("garbage", [b"\0" * 30, b"\n" * 30], ids=["zeros", "newlines"])
-def test_scan_reports_lines_that_were_overwritten_after_verification(tmp_path, garbage):
+def test_scan_reports_lines_that_were_overwritten_after_verification(
+    tmp_path, monkeypatch, garbage, short_line
+):
+    monkeypatch.setattr(search, "SHORT_LINE_BYTES", short_line)
     log = open_log(PosixFilesystem(), directory=str(tmp_path))
     append(log, "one", "two", "three")
     assert len(log.scan(1, 3, SearchFilter(contains="t"))[0]) == 2

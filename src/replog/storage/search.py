@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from io import BytesIO
 from itertools import compress, repeat
-from operator import itemgetter, not_
+from operator import contains, itemgetter, not_
 from time import sleep
 from typing import Final, cast
 
@@ -30,6 +30,7 @@ from replog.storage.format import (
     parse_origin,
 )
 from replog.storage.lookup import batches_at, parse_errors_as_damage
+from replog.storage.reader import without_trailers
 from replog.storage.segment_set import SegmentSet
 
 SCAN_BYTES: Final = 512 * 1024
@@ -40,6 +41,9 @@ YIELDING_SCAN_BYTES: Final = 256 * 1024
 
 SKIP_AHEAD_MATCHES_MAX: Final = 25
 """After this many matches in one step, it is faster to test each line than to skip ahead."""
+
+SHORT_LINE_BYTES: Final = 64
+"""Below this average length, the cost per line outweighs the cost per byte."""
 
 _KIND_OFFSET: Final = 2
 """The offset of the first byte in which an entry line differs from a trailer."""
@@ -122,32 +126,48 @@ def scan(
     )
     count, last = end.head.last_id + 1 - first, min(last, end.head.last_id)
     with parse_errors_as_damage(segment_set, first):
-        all_lines = BytesIO(payload[payload.index(entry_prefix(first)) :]).readlines()
-        is_entry = _mask_of_entries(all_lines, count)
+        payload = payload[payload.index(entry_prefix(first)) :]
+        mask = _mask_of(among, first, last).ljust(count, b"\0")
+        mask, lines = _select_entries(payload, first, mask, search_filter.by)
         if is_yielding:
             sleep(0)
-        mask = _mask_of(among, first, last).ljust(count, b"\0")
-        if (author := search_filter.by) is not None:
-            by_author = _mask_of_author(all_lines, is_entry, author, first)
-            mask = (int.from_bytes(mask) & int.from_bytes(by_author)).to_bytes(count)
-        entries = compress(all_lines, is_entry)
-        lines = [*compress(entries, mask)] if 0 in mask else [*entries]
-        joined = b"".join(lines)
         if (text := search_filter.contains) is not None:
-            with_text = _mask_of_text(lines, joined, text, ignores_case=search_filter.ignores_case)
-            mask = narrow(mask, with_text)
-            if 0 in with_text:
-                joined = b"".join(compress(lines, with_text.rstrip(b"\0")))
-    return Matches(first, last, mask.rstrip(b"\0")), joined
+            with_text = _mask_of_text(
+                lines, mask.count(1), text, ignores_case=search_filter.ignores_case
+            )
+            mask, lines = narrow(mask, with_text), _select_lines(lines, with_text)
+    return Matches(first, last, mask.rstrip(b"\0")), lines
 
 
-def _mask_of_entries(all_lines: list[bytes], count: int) -> bytes:
-    """Select the lines that are not trailers. Raise ValueError unless there are `count`."""
-    with suppress(IndexError):
-        mask = bytes(map(itemgetter(_KIND_OFFSET), all_lines)).translate(_ENTRY_KIND_TO_ONE)
-        if mask.count(1) == count:
-            return mask
-    raise ValueError("entry lines are missing")
+def _select_entries(
+    payload: bytes, first: EntryId, mask: bytes, author: str | None
+) -> tuple[bytes, bytes]:
+    """Narrow `mask` to the entries of `author`, if given. Return it and the lines that it selects.
+
+    Raises:
+        ValueError: `payload` does not have one entry line for each byte of `mask`.
+    """
+    count = len(mask)
+    if author is None and len(payload) < SHORT_LINE_BYTES * count:
+        lines = without_trailers(payload)
+        if lines.count(ENTRY_END) != count:
+            raise ValueError("entry lines are missing")
+        return mask, _select_lines(lines, mask)
+    all_lines, is_entry = BytesIO(payload).readlines(), b""
+    with suppress(IndexError):  # Only a damaged line can be too short.
+        is_entry = bytes(map(itemgetter(_KIND_OFFSET), all_lines)).translate(_ENTRY_KIND_TO_ONE)
+    if is_entry.count(1) != count:
+        raise ValueError("entry lines are missing")
+    if author is not None:
+        by_author = _mask_of_author(all_lines, is_entry, author, first)
+        mask = (int.from_bytes(mask) & int.from_bytes(by_author)).to_bytes(count)
+    entries = compress(all_lines, is_entry)
+    return mask, b"".join(compress(entries, mask) if 0 in mask else entries)
+
+
+def _select_lines(lines: bytes, mask: bytes) -> bytes:
+    """Return the lines that `mask` selects. It must have one byte for each line."""
+    return b"".join(compress(BytesIO(lines), mask.rstrip(b"\0"))) if 0 in mask else lines
 
 
 def narrow(mask: bytes, selection: bytes) -> bytes:
@@ -186,20 +206,18 @@ def _mask_of_author(all_lines: list[bytes], is_entry: bytes, author: str, first:
     return bytes(mask)
 
 
-def _mask_of_text(lines: list[bytes], joined: bytes, text: str, *, ignores_case: bool) -> bytes:
-    """Select those of `lines` whose message contains `text`. `joined` is their concatenation.
+def _mask_of_text(lines: bytes, count: int, text: str, *, ignores_case: bool) -> bytes:
+    """Select those of `count` lines whose message contains `text`.
 
     Messages are stored as canonical JSON, so each match contains the encoded text.
     """
     if ignores_case:
         text = text.casefold()
-        joined = _fold_case(joined, text)
-    searched: Iterable[bytes] = BytesIO(joined) if ignores_case else lines
+        lines = _fold_case(lines, text)
     encoded = encode_message(text)[1:-1]
-    if (mask := _mask_of_few_matches(joined, encoded, len(lines))) is None:
-        mask = bytes([index != -1 for index in map(bytes.find, searched, repeat(encoded))])
-    if 1 in mask and _may_be_false_match(encoded, joined):
-        entries = _decode_entries(b"".join(compress(BytesIO(joined), mask)))
+    mask = _mask_of_bytes(lines, count, encoded)
+    if 1 in mask and _may_be_false_match(encoded, lines):
+        entries = _decode_entries(_select_lines(lines, mask))
         return narrow(mask, bytes([text in entry.message for entry in entries]))
     return mask
 
@@ -214,15 +232,18 @@ def _fold_case(lines: bytes, folded_text: str) -> bytes:
     return lines.decode().casefold().encode()
 
 
-def _mask_of_few_matches(lines: bytes, encoded: bytes, count: int) -> bytes | None:
-    """Select those of `count` lines that contain `encoded`, or return None if many do."""
+def _mask_of_bytes(lines: bytes, count: int, encoded: bytes) -> bytes:
+    """Select those of `count` lines that contain `encoded`."""
     mask, stop = bytearray(), 0
     for _ in range(SKIP_AHEAD_MATCHES_MAX):
         if (index := lines.find(encoded, stop)) == -1:
             return bytes(mask.ljust(count, b"\0"))
         mask += bytes(lines.count(ENTRY_END, stop, index)) + b"\1"
         stop = lines.index(b"\n", index) + 1
-    return None
+    if len(lines) < SHORT_LINE_BYTES * count:  # Latin-1 keeps each byte, and `str` is faster here.
+        texts = lines.decode("latin-1").split("}\n")
+        return bytes(map(contains, texts, repeat(encoded.decode("latin-1"))))[:-1]
+    return bytes([index != -1 for index in map(bytes.find, BytesIO(lines), repeat(encoded))])
 
 
 def _may_be_false_match(encoded: bytes, lines: bytes) -> bool:
