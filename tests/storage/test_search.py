@@ -22,6 +22,7 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
     tmp_path, monkeypatch, few_matches, short_line
 ):
     monkeypatch.setattr(search, "SCAN_BYTES", 1)
+    monkeypatch.setattr(search, "YIELDING_SCAN_BYTES", 300)
     monkeypatch.setattr(search, "SKIP_AHEAD_MATCHES_MAX", few_matches)
     monkeypatch.setattr(search, "SHORT_LINE_BYTES", short_line)
     random, entries = Random(1), []
@@ -48,7 +49,9 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
         found, search_filter = [], SearchFilter(by, text, ignores_case=fold is not str)
         while first <= last:
             remaining = among and [entry_id for entry_id in among if entry_id >= first]
-            matches, lines = log.scan(first, last, search_filter, remaining)
+            matches, lines = log.scan(
+                first, last, search_filter, remaining, is_yielding=first % 4 == 0
+            )
             step = [*map(json.loads, lines.splitlines())]
             assert [entry["id"] for entry in step] == [*matches.ids()]
             found += step

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from io import BytesIO
@@ -115,7 +115,7 @@ def scan(
     Args:
         among: if given, only these entries can match. It is a mask that starts at `first`, or
             ascending ids of which none is below `first`.
-        is_yielding: make the step short and release the GIL between its stages. An append acquires
+        is_yielding: make the step short and release the GIL often. An append acquires
             the GIL many times, and each time it would have to wait for a whole step.
 
     Raises:
@@ -128,19 +128,40 @@ def scan(
     with parse_errors_as_damage(segment_set, first):
         payload = payload[payload.index(entry_prefix(first)) :]
         mask = _mask_of(among, first, last).ljust(count, b"\0")
-        mask, lines = _select_entries(payload, first, mask, search_filter.by)
-        if is_yielding:
-            sleep(0)
+        mask, lines = _select_entries(
+            payload, first, mask, search_filter.by, is_yielding=is_yielding
+        )
         if (text := search_filter.contains) is not None:
-            with_text = _mask_of_text(
-                lines, mask.count(1), text, ignores_case=search_filter.ignores_case
-            )
-            mask, lines = narrow(mask, with_text), _select_lines(lines, with_text)
+            masks, found = list[bytes](), list[bytes]()
+            for piece in _paced(lines, is_yielding=is_yielding):
+                size = piece.count(ENTRY_END) if is_yielding else mask.count(1)
+                masks.append(
+                    _mask_of_text(piece, size, text, ignores_case=search_filter.ignores_case)
+                )
+                found.append(_select_lines(piece, masks[-1]))
+            mask, lines = narrow(mask, b"".join(masks)), b"".join(found)
     return Matches(first, last, mask.rstrip(b"\0")), lines
 
 
+def split_into_pieces(lines: bytes) -> Iterator[bytes]:
+    """Yield whole lines, about `YIELDING_SCAN_BYTES` at a time. One batch can be far larger."""
+    start = 0
+    while start < len(lines):
+        stop = lines.find(b"\n", start + YIELDING_SCAN_BYTES) + 1 or len(lines)
+        yield lines[start:stop]
+        start = stop
+
+
+def _paced(lines: bytes, *, is_yielding: bool) -> Iterator[bytes]:
+    """Yield `lines` at once, or in pieces with a release of the GIL after each."""
+    for piece in split_into_pieces(lines) if is_yielding else [lines]:
+        yield piece
+        if is_yielding:
+            sleep(0)
+
+
 def _select_entries(
-    payload: bytes, first: EntryId, mask: bytes, author: str | None
+    payload: bytes, first: EntryId, mask: bytes, author: str | None, *, is_yielding: bool
 ) -> tuple[bytes, bytes]:
     """Narrow `mask` to the entries of `author`, if given. Return it and the lines that it selects.
 
@@ -149,14 +170,17 @@ def _select_entries(
     """
     count = len(mask)
     if author is None and len(payload) < SHORT_LINE_BYTES * count:
-        lines = without_trailers(payload)
+        lines = b"".join(map(without_trailers, _paced(payload, is_yielding=is_yielding)))
         if lines.count(ENTRY_END) != count:
             raise ValueError("entry lines are missing")
         return mask, _select_lines(lines, mask)
-    all_lines, is_entry = BytesIO(payload).readlines(), b""
+    all_lines, kinds = list[bytes](), b""
     with suppress(IndexError):  # Only a damaged line can be too short.
-        is_entry = bytes(map(itemgetter(_KIND_OFFSET), all_lines)).translate(_ENTRY_KIND_TO_ONE)
-    if is_entry.count(1) != count:
+        for piece in _paced(payload, is_yielding=is_yielding):
+            all_lines += (piece_lines := BytesIO(piece).readlines())
+            kinds += bytes(map(itemgetter(_KIND_OFFSET), piece_lines))
+    is_entry = kinds.translate(_ENTRY_KIND_TO_ONE)
+    if is_entry.count(1) != count or len(is_entry) != len(all_lines):
         raise ValueError("entry lines are missing")
     if author is not None:
         by_author = _mask_of_author(all_lines, is_entry, author, first)
