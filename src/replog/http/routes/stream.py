@@ -8,7 +8,6 @@ import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from dataclasses import replace
-from functools import lru_cache
 from typing import Final
 
 from starlette.types import Message, Receive, Scope, Send
@@ -50,7 +49,6 @@ from replog.http.routes.stream_format import (
     sse_preamble,
 )
 from replog.http.routes.subscribers import (
-    CACHED_READS_MAX,
     OpenStream,
     StreamSelection,
     Subscribers,
@@ -292,7 +290,6 @@ def _with_cursors(send: Send, log: bytes) -> Send:
     return send_with_cursors
 
 
-@lru_cache(maxsize=CACHED_READS_MAX)
 def _body_part(body: bytes) -> Message:
     return {"type": "http.response.body", "body": body, "more_body": True}
 

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import re
 from enum import Enum, StrEnum
+from functools import lru_cache
 from typing import Final
 
 from replog.core.types import EntryId
 from replog.storage.format import ENTRY_PREFIX
 
 _EVENT_ID: Final = re.compile(rb"^id: [0-9]+$", re.MULTILINE)
+
+CACHED_READS_MAX: Final = 4
+"""The number of recent reads cached for other subscribers. Most subscribers are at the same id."""
 
 RECONNECT_DELAY_MS: Final = 1000
 """The SSE `retry` value: how long browsers wait before reconnecting. It outlasts a node restart."""
@@ -75,6 +79,7 @@ def encode_bye_event(reason: StreamEndReason, next_id: EntryId) -> bytes:
     return b'event: bye\ndata: {"reason":"%b","next":%d}\n\n' % (reason.encode(), next_id)
 
 
+@lru_cache(maxsize=CACHED_READS_MAX)
 def ids_as_cursors(events: bytes, log: bytes) -> bytes:
     """Replace the event ids in a chunk with cursors. Subscribers share the cached result."""
     return _EVENT_ID.sub(rb"\g<0>-" + log, events)

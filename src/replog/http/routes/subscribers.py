@@ -19,6 +19,7 @@ from replog.core.errors import DamagedLogError
 from replog.core.types import NO_ENTRY, EntryId
 from replog.http.problems import http_error
 from replog.http.routes.stream_format import (
+    CACHED_READS_MAX,
     SharedChunk,
     StreamFormat,
     ids_as_cursors,
@@ -33,9 +34,6 @@ IN_FLIGHT_BYTES_MAX: Final = 64 * 1024 * 1024
 
 Each subscriber gets an equal share, and at least one entry.
 """
-
-CACHED_READS_MAX: Final = 4
-"""The number of recent reads cached for other subscribers. Most subscribers are at the same id."""
 
 WAKE_GROUP_SIZE: Final = 16
 """The number of subscribers woken at once. One group blocks the event loop for under 0.5 ms."""
