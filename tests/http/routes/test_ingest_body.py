@@ -234,6 +234,32 @@ def test_otlp_gives_the_same_records_in_both_encodings():
     assert [*map(json.loads, from_protobuf)] == [full | shared, shared]
 
 
+def test_otlp_json_accepts_severity_names_and_integers_with_an_exponent():
+    for number in range(25):
+        message = ParseDict(export({"severityNumber": number}), ExportLogsServiceRequest())
+        [stored] = map(json.loads, records(MessageToJson(message).encode(), is_otlp=True))
+        assert stored.get("severity_number", 0) == number
+    body = json.dumps(export({"body": {"intValue": 1e23}})).encode()
+    assert json.loads(records(body, is_otlp=True)[0])["body"] == 10**23
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("intValue", 1.5), ("doubleValue", "x"), ("stringValue", 1)]
+)
+def test_error_for_an_invalid_otlp_value_names_its_field(name, value):
+    with pytest.raises(HttpError) as refused:
+        batches(json.dumps(export({"body": {name: value}})).encode(), is_otlp=True)
+    assert name in refused.value.problem.detail
+
+
+@pytest.mark.parametrize("valid_lines", [0, 2, 100_000])
+def test_json_error_gives_the_offset_in_the_body(valid_lines):
+    valid = b'{"a":1,"b":"some text"}\n' * valid_lines + b'{"a":1}'
+    with pytest.raises(HttpError) as refused:
+        batches(valid + b"x")
+    assert f"(byte {len(valid)})" in refused.value.problem.detail
+
+
 def test_otlp_ids_in_base64_are_stored_in_hex():
     message = ParseDict(export({}), ExportLogsServiceRequest())
     record = message.resource_logs[0].scope_logs[0].log_records[0]

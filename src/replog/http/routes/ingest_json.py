@@ -106,9 +106,14 @@ def _compact_piece(prefix: bytes, piece: bytes, offset: int) -> bytes:
     try:
         return msgspec.json.format(prefix + piece, indent=-1).removeprefix(prefix)
     except msgspec.DecodeError as error:
-        shift = offset - len(prefix)
-        message = _ERROR_OFFSET.sub(lambda number: str(int(number[0]) + shift), str(error))
-        raise msgspec.DecodeError(message) from error
+        raise _shift_offset(error, offset - len(prefix)) from error
+
+
+def _shift_offset(error: msgspec.DecodeError, shift: int) -> msgspec.DecodeError:
+    """Return `error` with `shift` added to the byte offset in its message."""
+    return msgspec.DecodeError(
+        _ERROR_OFFSET.sub(lambda number: str(int(number[0]) + shift), str(error))
+    )
 
 
 def _mask_escapes(text: bytes) -> bytearray:
@@ -163,18 +168,25 @@ def split_values(text: bytes, *, is_inline: bool = False) -> Iterator[bytes]:
     except msgspec.DecodeError:
         if is_inline:
             raise
-        yield from map(compact, _split_by_brackets(rest, _VALUE_START))
+        for span in _split_by_brackets(rest, _VALUE_START):
+            try:
+                yield compact(rest[span])
+            except msgspec.DecodeError as error:
+                raise _shift_offset(error, start + span.start) from error
 
 
 def array_elements(array: bytes) -> Iterator[bytes]:
     """Return the elements of an array that is known to be valid."""
     if len(array) <= 2 * _DECODED_ELEMENTS_MAX or array.count(b",") < _DECODED_ELEMENTS_MAX:
         return map(bytes, _decode_array(array))
-    return _split_by_brackets(array[1:-1], _ELEMENT_START)
+    elements = array[1:-1]
+    return (elements[span] for span in _split_by_brackets(elements, _ELEMENT_START))
 
 
-def _split_by_brackets(text: bytes, value_start: re.Pattern[bytes]) -> Iterator[bytes]:
-    """Cut `text` into values by counting brackets. The values are not validated."""
+def _split_by_brackets(
+    text: bytes, value_start: re.Pattern[bytes]
+) -> Iterator[slice[int, int, None]]:
+    """Find the values in `text` by counting brackets. The values are not validated."""
     masked, end = _mask_escapes(text), 0
     while match := value_start.search(masked, end):
         start, end, depth = match.start(), len(text), 0
@@ -184,4 +196,4 @@ def _split_by_brackets(text: bytes, value_start: re.Pattern[bytes]) -> Iterator[
             if depth <= 0:
                 end = token.end()
                 break
-        yield text[start:end]
+        yield slice(start, end)

@@ -11,13 +11,17 @@ import struct
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
+from decimal import Decimal
+from itertools import product
 from operator import attrgetter
-from typing import Final, Protocol, Self
+from typing import Final, Protocol, Self, TypeVar
 
 import msgspec
 from msgspec.json import encode
 
 from replog.http.routes.ingest_json import array_elements, compact, escape_invalid_utf8
+
+T = TypeVar("T")
 
 _DEPTH_MAX: Final = 100
 """How deeply values may nest. The protobuf libraries have the same limit."""
@@ -147,6 +151,14 @@ They come from the .proto files and from OTLP drafts. Ignoring them like other u
 silently drop records or their content.
 """
 
+_SEVERITY_NUMBERS: Final = {
+    f"SEVERITY_NUMBER_{level}{suffix}": number
+    for number, (level, suffix) in enumerate(
+        product(("TRACE", "DEBUG", "INFO", "WARN", "ERROR", "FATAL"), ("", "2", "3", "4")), start=1
+    )
+} | {"SEVERITY_NUMBER_UNSPECIFIED": 0}
+"""OTLP requires a number, but generic protobuf libraries write these names."""
+
 _RECORD_LIST_START: Final = re.compile(rb'"logRecords"\s*+:\s*+\[\s*+\{')
 
 _NULL: Final = msgspec.Raw(b"null")
@@ -157,8 +169,18 @@ _decode_fields = msgspec.json.Decoder(
     msgspec.defstruct("_Fields", [(name, msgspec.Raw, _NULL) for name in _JSON_NAMES], gc=False)
 ).decode
 _decode_text = msgspec.json.Decoder(str).decode
-_decode_integer = msgspec.json.Decoder(int | bool | str).decode
+_decode_integer = msgspec.json.Decoder(int | float | bool | str).decode
 _decode_double = msgspec.json.Decoder(float | str).decode
+
+
+def _parse_integer(data: msgspec.Raw) -> int:
+    """Parse an integer or a severity name. JavaScript writes large integers like `1e+21`."""
+    value = _decode_integer(data)
+    if isinstance(value, float):
+        if not value.is_integer():
+            raise ValueError(f"{value} is not an integer")
+        return int(Decimal(repr(value)))
+    return _SEVERITY_NUMBERS[value] if value in _SEVERITY_NUMBERS else int(value)
 
 
 class _JsonMessage:
@@ -176,6 +198,13 @@ class _JsonMessage:
         value: msgspec.Raw = getattr(self._fields, name)
         return msgspec.Raw(default) if value == _NULL else value
 
+    def _decode(self, name: str, default: bytes, decode: Callable[[msgspec.Raw], T]) -> T:
+        value = self._get(name, default)
+        try:
+            return decode(value)
+        except (msgspec.ValidationError, ValueError) as error:
+            raise ValueError(f"the field {name} is invalid: {error}") from error
+
     def has(self, name: str) -> bool:
         return bool(getattr(self._fields, name) != _NULL)
 
@@ -189,10 +218,10 @@ class _JsonMessage:
         return map(type(self), array_elements(array))
 
     def text(self, name: str) -> str:
-        return _decode_text(self._get(name, b'""'))
+        return self._decode(name, b'""', _decode_text)
 
     def integer(self, name: str) -> int:
-        return int(_decode_integer(self._get(name, b"0")))
+        return self._decode(name, b"0", _parse_integer)
 
     def nanoseconds(self, name: str) -> int:
         if not 0 <= (value := self.integer(name)) < 2**64:
@@ -200,7 +229,7 @@ class _JsonMessage:
         return value
 
     def double(self, name: str) -> float:
-        return float(_decode_double(self._get(name, b"0")))
+        return self._decode(name, b"0", lambda value: float(_decode_double(value)))
 
     def binary(self, name: str, as_text: Callable[[bytes], str]) -> str:
         text = self.text(name)
