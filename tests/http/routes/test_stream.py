@@ -325,8 +325,9 @@ def stalled(master, monkeypatch):
         yield stream
 
 
-def test_stalled_subscriber_uses_little_memory_and_is_disconnected(master, stalled, monkeypatch):
+def test_stalled_subscriber_uses_little_memory_and_is_disconnected(master, monkeypatch, request):
     monkeypatch.setattr(follow, "FINAL_EVENT_TIMEOUT_S", 0.1)
+    stalled = request.getfixturevalue("stalled")
     wait_until(lambda: subscribers_of(master).count == 0, "the subscriber is disconnected")
     assert master.node.chunks_read < 60, "the node read ahead for a stalled subscriber"
     ids = stalled.ids_to_the_end()
@@ -337,9 +338,9 @@ def test_stalled_subscriber_uses_little_memory_and_is_disconnected(master, stall
         assert stream.ids(120 - len(ids)) == list(range(len(ids) + 1, 121))
 
 
-def test_slow_subscriber_gets_bye_with_the_reason_slow(stalled, monkeypatch, caplog):
+def test_slow_subscriber_gets_bye_with_the_reason_slow(caplog, request):
     caplog.set_level(logging.INFO, "replog.http")
-    monkeypatch.setattr(follow, "FINAL_EVENT_TIMEOUT_S", 30.0)
+    stalled = request.getfixturevalue("stalled")
     wait_until(
         lambda: "the client reads too slowly" in caplog.text, "the node starts to close the stream"
     )

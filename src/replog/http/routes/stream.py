@@ -90,8 +90,12 @@ HEARTBEAT_INTERVAL_S: Final = 5.0
 SEND_TIMEOUT_S: Final = 30.0
 """A subscriber that takes longer than this to read a chunk is disconnected."""
 
-FINAL_EVENT_TIMEOUT_S: Final = 1.0
-"""How long to wait for a slow subscriber to accept the final `bye` event."""
+FINAL_EVENT_TIMEOUT_S: Final = 300.0
+"""How long a slow subscriber may take to read the rest of its chunk and the final `bye` event.
+
+If it were cut off within a large entry, it would get no further after reconnecting. The server
+disconnects a client that reads nothing at all much sooner.
+"""
 
 
 # --- the route ------------------------------------------------------------------------------
@@ -210,7 +214,7 @@ class StreamRoutes:
             if stream_format is StreamFormat.EVENTS
             else b""
         )
-        with suppress(TimeoutError):  # A stalled client is disconnected.
+        with suppress(TimeoutError):  # The server aborts the unfinished response.
             async with asyncio.timeout(FINAL_EVENT_TIMEOUT_S):
                 await send({"type": "http.response.body", "body": final_chunk})
 
