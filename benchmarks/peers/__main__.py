@@ -22,6 +22,7 @@ from benchmarks.peers import BenchmarkError, programs, report
 from benchmarks.peers.clusters import PEERS, REPLOG, Cluster, Replog
 from benchmarks.peers.load import Sample, measure
 from benchmarks.peers.programs import Program
+from replog.cli.run.process import stop_signals
 
 ROOT = Path(__file__).parents[2]
 CLIENTS = [1, 32, 256]
@@ -133,7 +134,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 if __name__ == "__main__":
-    # Both signals must unwind the stack, which stops the servers and deletes their data.
-    for signal_number in (signal.SIGINT, signal.SIGTERM):
+    # These signals must unwind the stack, which stops the servers and deletes their data.
+    for signal_number in stop_signals():
         signal.signal(signal_number, lambda number, _frame: sys.exit(128 + number))
     main()
