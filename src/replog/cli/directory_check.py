@@ -136,6 +136,11 @@ def _verify_once(path: str) -> VerifiedDirectory:
         raise StorageError(f"{path} is not a data directory: it has no {disk.segments}{hint}")
     files = list_segments(disk) if has_segments else []
     log_id = state.log_id if state is not None else None
+    if state is not None and log_id is None and files:
+        raise StorageError(
+            f"{path} is the result of a restore that did not finish, so it may lack entries; "
+            "restore again into an empty directory"
+        )
     mark = marks.durable if marks is not None else None
     # A node's directory and a backup record the log's durable end in the `marks` file. A plain copy
     # of segments/ has no such record, and needs none. It also has none of their other files.

@@ -1,8 +1,8 @@
 """Create a new log with the entries of a backup.
 
 Ids after the restore point will be reused, so the new log gets its own `log_id` and hashes. Nodes
-and subscribers of the old log then cannot mistake it for theirs. node.json is written last, so a
-node cannot start on the result of an interrupted restore.
+and subscribers of the old log then cannot mistake it for theirs. node.json gets the log id last,
+so the result of an interrupted restore can neither be started nor verified.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from dataclasses import dataclass, replace
 
 from replog.core.errors import StorageError
 from replog.core.types import EntryId, Head, LogId
-from replog.node.directory import lock_directory, new_node_id, state_path
-from replog.node.restore_from_peers import require_no_log
+from replog.node.directory import lock_directory, state_path
+from replog.node.restore_from_peers import mark_as_unfinished, require_no_log
 from replog.node.status import Role
 from replog.storage.backup import BackupRewriter, RestorePoint
 from replog.storage.backup_offsets import load_offsets
 from replog.storage.files import DataFiles, Filesystem
 from replog.storage.log import Log
-from replog.storage.node_state import StoredNodeState, store_node_state
+from replog.storage.node_state import store_node_state
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ def restore_backup(
     offsets = load_offsets(filesystem, backup)
     with ExitStack() as cleanup:
         cleanup.callback(lock_directory(filesystem, directory).close)
-        state = require_no_log(filesystem, directory)
+        state = mark_as_unfinished(filesystem, directory, require_no_log(filesystem, directory))
         log = Log.open(filesystem, directory, log_id=None)
         cleanup.callback(log.close)
         log_id = LogId(secrets.token_hex(16))
@@ -77,7 +77,6 @@ def restore_backup(
                 f"{backup} has changed during the restore, or cannot be read: try again"
             )
         log.store_durable_mark()
-        state = state or StoredNodeState(node_id=new_node_id())
         new_state = replace(
             state,
             log_id=log_id,

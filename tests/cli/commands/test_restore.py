@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from replog.cli.directory_check import verify_directory
 from replog.core.errors import StorageError
 from replog.core.types import EntryId, Epoch, LogId
 from replog.node.directory import load_state, lock_directory
-from replog.storage.backup import Backup, ListedSegment
+from replog.node.restore_from_backup import restore_backup
+from replog.storage.backup import Backup, ListedSegment, RestorePoint
 from replog.storage.batches import iter_batch_spans
 from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
@@ -127,6 +129,26 @@ def test_restore_to_an_id_creates_a_new_log_of_complete_batches(backup, tmp_path
 def test_restore_to_a_time_stops_at_that_time(backup, tmp_path, to_time, last_id):
     done = run("restore", "--from", backup, "--to-time", to_time, tmp_path / "data")
     assert (done.exit_code, done.stdout) == (0, f"{last_id}\n"), done.output
+
+
+def test_interrupted_restore_is_neither_verified_nor_restored(backup, tmp_path):
+    def interrupt(last_id):
+        raise KeyboardInterrupt
+
+    partial, end = tmp_path / "partial", verify_directory(str(backup)).head
+    with pytest.raises(KeyboardInterrupt):
+        restore_backup(
+            PosixFilesystem(),
+            str(backup),
+            str(partial),
+            old_log_id=OLD,
+            end=end,
+            point=RestorePoint(),
+            progress=interrupt,
+        )
+    for done in (run("verify", partial), run("restore", "--from", partial, tmp_path / "data")):
+        assert done.exit_code != 0
+        assert "did not finish" in done.output
 
 
 def test_backup_without_its_oldest_segment_restores_from_its_first_entry(backup, tmp_path):
