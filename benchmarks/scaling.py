@@ -126,10 +126,10 @@ class Workload:
         return self._entries
 
     def get(self, template: str) -> int:
-        """Repeat a request, with the `{id}`, `{time}` and `{topic}` of a random entry."""
+        """Repeat a request, with a random `{id}`, its `{time}` and a small `{topic}` near it."""
         ids = [self._random_id() for _ in range(self._repeats)]
         fields = (
-            {"id": each, "time": format_time(each - 1).decode(), "topic": topic_of(each | 1)}
+            {"id": each, "time": format_time(each - 1).decode(), "topic": f"order-{each // 10}"}
             for each in ids
         )
         self._send([(template.format_map(each), None) for each in fields])
