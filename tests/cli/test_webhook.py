@@ -1,6 +1,8 @@
 """`replog consume --post`, checked with the reference verifier of Standard Webhooks."""
 
 import json
+import socket
+import ssl
 import threading
 import time
 from base64 import b64encode
@@ -16,7 +18,9 @@ from replog import Client, Entry
 from replog.cli import webhook
 from replog.testing import free_ports
 from tests.cli.runner import invoke
+from tests.support.certificates import Authority
 from tests.support.cluster import ProcessCluster, replog
+from tests.support.tools import needs
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.processes
@@ -155,6 +159,42 @@ def test_receiver_that_hangs_sends_headers_slowly_or_is_down_fails_the_attempt(
         sender = webhook.WebhookSender(url, [], "1f3a9c2b")
         with closing(sender), pytest.raises(webhook.DeliveryError):
             sender.send(Entry(1, "one"))
+
+
+@pytest.mark.parametrize("scheme", ["http", pytest.param("https", marks=needs("openssl"))])
+def test_request_is_sent_with_one_write_so_that_a_kill_cannot_split_it(
+    receiver, scheme, monkeypatch, tmp_path
+):
+    if scheme == "https":
+        authority, context = Authority(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        authority.certify("IP:127.0.0.1")
+        context.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
+        receiver.get_request = lambda: wrap_accepted(receiver.socket, context)
+    writes, send = [], socket.socket.send
+
+    def record(self, data, *flags):
+        if self.family == socket.AF_INET and self.getpeername()[1] == receiver.server_port:
+            writes.append(data)
+        return send(self, data, *flags)
+
+    host = f"127.0.0.1:{receiver.server_port}"
+    url = f"{scheme}://user:p%40ss@{host}/hook?a=b"
+    with closing(webhook.WebhookSender(url, [], "1f3a9c2b")) as sender:
+        sender.send(Entry(1, "one"))
+        monkeypatch.setattr(socket.socket, "send", record)
+        sender.send(Entry(2, "two"))
+        assert len(writes) == 1
+    delivery = receiver.deliveries[-1]
+    assert (delivery.path, json.loads(delivery.body)["message"]) == ("/hook?a=b", "two")
+    headers = {name.lower(): value for name, value in delivery.headers.items()}
+    assert headers["host"] == host
+    assert headers["authorization"] == f"Basic {b64encode(b'user:p@ss').decode()}"
+
+
+def wrap_accepted(listener, context):
+    connection, address = listener.accept()
+    return context.wrap_socket(connection, server_side=True), address
 
 
 def test_success_status_counts_although_the_body_outlasts_the_deadline(receiver, monkeypatch):

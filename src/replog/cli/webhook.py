@@ -12,12 +12,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+import httpcore2
 import httpx2
 
 import replog
+from replog.cli.single_write import SingleWriteBackend
 
 SECRET_VARIABLE: Final = "REPLOG_WEBHOOK_SECRET"  # noqa: S105 - the name of a variable
 TIMEOUT_S: Final = 15.0
+IDLE_CONNECTION_TIMEOUT_S: Final = 5.0
 
 
 class DeliveryError(Exception):
@@ -79,17 +82,28 @@ class WebhookSender:
     """
 
     def __init__(self, url: str, keys: Sequence[bytes], short_log_id: str) -> None:
-        self._url = url
+        parts = httpx2.URL(url)
+        self._url = httpcore2.URL(
+            scheme=parts.raw_scheme, host=parts.raw_host, port=parts.port, target=parts.raw_path
+        )
+        self._fixed_headers = {
+            "host": parts.netloc.decode(),
+            "user-agent": f"replog/{replog.__version__}",
+            "content-type": "application/json",
+        }
+        if parts.userinfo:
+            credentials = b64encode(f"{parts.username}:{parts.password}".encode()).decode()
+            self._fixed_headers["authorization"] = f"Basic {credentials}"
         self._keys = keys
         self._short_log_id = short_log_id
-        # The SSL context honours SSL_CERT_FILE, and the client ignores proxy variables.
-        self._http = httpx2.AsyncClient(
-            timeout=None,
-            verify=httpx2.create_ssl_context(),
-            trust_env=False,
-            limits=httpx2.Limits(max_connections=None, max_keepalive_connections=None),
+        # The SSL context honours SSL_CERT_FILE, and the pool ignores proxy variables.
+        self._http = httpcore2.AsyncConnectionPool(
+            ssl_context=httpx2.create_ssl_context(),
+            max_connections=None,
+            keepalive_expiry=IDLE_CONNECTION_TIMEOUT_S,
+            network_backend=SingleWriteBackend(),
         )
-        # The timeouts of httpx apply to each read. Only an async request can have a total deadline.
+        # httpcore's timeouts apply to each read. Only an async request can have a total deadline.
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
@@ -113,17 +127,18 @@ class WebhookSender:
 
     async def _post(self, body: bytes, headers: dict[str, str]) -> int | None:
         """Return the status of the response, or None if it did not arrive in time."""
-        request, status = self._http.stream("POST", self._url, content=body, headers=headers), None
+        request = self._http.stream("POST", self._url, content=body, headers=[*headers.items()])
+        status = None
         try:
             async with asyncio.timeout(TIMEOUT_S), request as response:
-                status = response.status_code
+                status = response.status
                 # Success depends only on the status. The body is read so that the connection can be
                 # reused.
-                async for _ in response.aiter_raw():
+                async for _ in response.aiter_stream():
                     pass
         except TimeoutError:
             pass
-        except httpx2.HTTPError as error:
+        except (httpcore2.NetworkError, httpcore2.ProtocolError, OSError) as error:
             if status is None:
                 raise DeliveryError(
                     f"the request to the receiver failed: {_describe_root_cause(error)}"
@@ -133,7 +148,7 @@ class WebhookSender:
     def _headers(self, entry_id: int, body: bytes) -> dict[str, str]:
         webhook_id, timestamp = f"{entry_id}-{self._short_log_id}", str(int(time.time()))
         headers = {
-            "content-type": "application/json",
+            **self._fixed_headers,
             "webhook-id": webhook_id,
             "webhook-timestamp": timestamp,
         }
