@@ -21,7 +21,7 @@ import pytest
 from replog.testing import free_ports
 from tests.house.source import ROOT
 from tests.processes.test_standard_streams import Terminal
-from tests.processes.test_up import end, three_ports_in_a_row, up
+from tests.processes.test_up import end, port_for_up, up
 from tests.support.cluster import ProcessCluster, call, clean_environment
 from tests.support.documented_output import matches_documented
 from tests.support.tools import needs
@@ -63,7 +63,7 @@ class Notebook:
         self._urls = urls
         self._directory = directory
         self._explain = explain
-        second = f"http://127.0.0.1:{three_ports_in_a_row()}"
+        second = f"http://127.0.0.1:{port_for_up()}"
         documented = [f"http://127.0.0.1:{port}" for port in (8000, 8001, 8002, 9000)]
         self._ports = {
             one.rpartition(":")[2]: other.rpartition(":")[2]
