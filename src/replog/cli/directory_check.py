@@ -138,7 +138,7 @@ def _verify_once(path: str) -> VerifiedDirectory:
     log_id = state.log_id if state is not None else None
     if state is not None and log_id is None and files:
         raise StorageError(
-            f"{path} is the result of a restore that did not finish, so it may lack entries; "
+            f"{path} is the result of a restore that did not finish, so it may be incomplete; "
             "restore again into an empty directory"
         )
     mark = marks.durable if marks is not None else None

@@ -1,7 +1,7 @@
 """An httpcore network backend that sends each request with a single write.
 
 httpcore writes the headers and the body separately. If the process were killed in between, the
-receiver would get a request without a body, which simple servers pass on to their handler.
+receiver would get a request without a body, and a simple server would handle it as complete.
 """
 
 from __future__ import annotations

@@ -181,7 +181,7 @@ class Subscribers:
     async def wait(self, id: EntryId, seconds: float, stream: OpenStream | None = None) -> None:
         """Wait until entry `id` is visible, `seconds` have passed, or the node stops.
 
-        With a `stream` that continues at `id`, the wait goes on for as long as new entries can be
+        If `stream` is given, its next id is `id`, and the wait continues while new entries can be
         written to it directly. Its write buffer may be full afterwards.
         """
         if self._node.stopping.is_set():
@@ -282,7 +282,7 @@ class Subscribers:
             last = self.shown_id
         if self._latest_page is None or self._latest_page[:2] != (first, last):
             chunk = None
-            with suppress(Exception):
+            with suppress(Exception):  # An error here would stop the rounds for all subscribers.
                 if first <= last and (page := self._node.try_read_page(first, last)):
                     chunk = self._chunk(page.lines, last)
             self._latest_page = first, last, chunk
