@@ -89,9 +89,10 @@ def soak(
                     _wait_for_acks(storm, clients)
                     while time.monotonic() < due and clients.error is None:
                         time.sleep(0.1)
+                [samples] = watch.samples.values()
+                wait_until(lambda: len(samples) >= 3, "each third of the run has a sample")
             counts = converge_and_check(cluster, recording)
         log_bytes = _log_bytes(cluster)
-        [samples] = watch.samples.values()
         return SoakResult(
             {**storm.counts, **counts, "bytes of the log": log_bytes}, spared, samples
         )
