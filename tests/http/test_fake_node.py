@@ -13,8 +13,8 @@ import pytest
 from replog.config import load_settings
 from replog.core.effects import AppendPending, RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
-from replog.http.routes.health import health_fields
-from replog.http.routes.openapi import schemas
+from replog.http.routes.administration.health import health_fields
+from replog.http.routes.administration.openapi import schemas
 from replog.node.node import start_node
 from replog.node.status import Receipt, Role
 from replog.storage.format import encode_message

@@ -32,8 +32,8 @@ from replog.http.limits import Limits, WaitingAppends
 from replog.http.peer_client import NoConnectionError, NoResponseError, PeerClient
 from replog.http.problems import HttpError, http_error, unknown_outcome_problem
 from replog.http.responses import LOGS_PATH, CompleteResponse, problem_response, to_fastapi_response
-from replog.http.routes.append_body import AppendRequest, expand_batch_key
-from replog.http.routes.append_options import KEY_HEADER
+from replog.http.routes.append.body import AppendRequest, expand_batch_key
+from replog.http.routes.append.options import KEY_HEADER
 from replog.node.node import Node
 from replog.node.status import Role
 

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 import segno
 
-from replog.http.routes.console import lesson_page
+from replog.http.routes.administration.console import lesson_page
 from replog.lesson.player import Lesson
 
 HEAD_BYTES_MAX: Final = 16 * 1024

@@ -11,8 +11,8 @@ from replog.http.forwarding import Forwarder
 from replog.http.limits import Limits
 from replog.http.peer_client import PeerClient
 from replog.http.problems import PROBLEMS
-from replog.http.routes.append import AppendInProgress, AppendRoute
-from replog.http.routes.append_body import AppendRequest
+from replog.http.routes.append.body import AppendRequest
+from replog.http.routes.append.route import AppendInProgress, AppendRoute
 from replog.node.pending_requests import NodeFailedError
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each

@@ -11,8 +11,8 @@ from replog.core.types import GENESIS, EntryId, Epoch, Head
 from replog.http.json_body import BodyKind
 from replog.http.limits import BODY_SLACK_BYTES, ENTRY_LOG_OVERHEAD_BYTES, Limits
 from replog.http.problems import HttpError
-from replog.http.routes import append_readers
-from replog.http.routes.append_body import AppendRequest, parse_append
+from replog.http.routes.append import readers as append_readers
+from replog.http.routes.append.body import AppendRequest, parse_append
 from replog.storage.batches import encode_batch
 from replog.storage.format import KEY_BYTES_MAX, NUMBER_MAX
 from tests.http.each import each

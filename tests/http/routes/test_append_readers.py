@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from replog.http.json_body import DEPTH_MAX, BodyKind
 from replog.http.limits import Limits
 from replog.http.problems import HttpError
-from replog.http.routes.append_body import SIMPLE_BODY_PATTERN, parse_append
-from replog.http.routes.append_readers import (
+from replog.http.routes.append.body import SIMPLE_BODY_PATTERN, parse_append
+from replog.http.routes.append.readers import (
     BatchBody,
     read_append_fast,
     read_append_strict,

@@ -12,9 +12,9 @@ from replog.http.api_schema import QUERY_BYTES_MAX, parse_query
 from replog.http.json_body import BodyKind, decode_object
 from replog.http.limits import MESSAGE_BYTES_MAX, Limits
 from replog.http.problems import PROBLEMS, HttpError
-from replog.http.routes.append_body import AppendRequest, parse_append
-from replog.http.routes.append_options import KEY_HEADER
-from replog.http.routes.append_readers import APPEND_FIELDS
+from replog.http.routes.append.body import AppendRequest, parse_append
+from replog.http.routes.append.options import KEY_HEADER
+from replog.http.routes.append.readers import APPEND_FIELDS
 from replog.storage.format import BATCH_BYTES_MAX, KEY_BYTES_MAX
 from tests.http.each import each
 

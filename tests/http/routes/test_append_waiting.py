@@ -10,7 +10,7 @@ from replog.http.auth import Access
 from replog.http.forwarding import Forwarder
 from replog.http.limits import Limits
 from replog.http.peer_client import PeerClient
-from replog.http.routes.append import AppendRoute
+from replog.http.routes.append.route import AppendRoute
 from replog.storage.format import entry_line
 from tests.http.each import each
 from tests.http.fake_node import FakeNode

@@ -5,8 +5,14 @@ import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 
-from replog.http.routes.cluster import ClusterView, NodeView, ShownEntry, merge_views, redact_view
-from replog.http.routes.openapi import schemas
+from replog.http.routes.administration.cluster import (
+    ClusterView,
+    NodeView,
+    ShownEntry,
+    merge_views,
+    redact_view,
+)
+from replog.http.routes.administration.openapi import schemas
 from replog.node.status import Happening, Role
 from replog.tokens import Right, TokenIdentity
 from tests.http.each import each

@@ -7,7 +7,7 @@ import pytest
 
 from replog.http.api_schema import parse_json_object
 from replog.http.problems import HttpError
-from replog.http.routes.consumers import PlaceTold
+from replog.http.routes.read.consumers import PlaceTold
 
 
 @pytest.mark.parametrize("field", [field.name for field in msgspec.structs.fields(PlaceTold)])

@@ -10,7 +10,7 @@ import pytest
 
 from replog.core.effects import InDoubtReason, RefusalReason, Refused
 from replog.http.limits import Limits
-from replog.http.routes.ingest_body import parse_batches
+from replog.http.routes.ingest.body import parse_batches
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -75,7 +75,7 @@ def test_bad_request_stores_nothing_and_holds_no_memory(target, body, headers, s
 def test_failure_that_a_retry_may_cure_is_a_503(fault, value, name):
     with (
         PooledServer(limits=SMALL) as server,
-        patch("replog.http.routes.ingest.APPEND_TIMEOUT_S", 0),
+        patch("replog.http.routes.ingest.route.APPEND_TIMEOUT_S", 0),
     ):
         setattr(server.node, fault, value)
         response = post(server, b"[1,2,3]")
@@ -110,7 +110,7 @@ def test_inflated_body_counts_against_the_budget_while_the_node_keeps_serving():
     body = gzip.compress(b"{}".ljust(60_000))
     with (
         PooledServer(limits=SMALL) as server,
-        patch("replog.http.routes.ingest.parse_batches", parse_later),
+        patch("replog.http.routes.ingest.route.parse_batches", parse_later),
         ThreadPoolExecutor() as pool,
     ):
         first = pool.submit(post, server, body, headers=GZIP)
@@ -140,7 +140,10 @@ def test_small_body_that_is_slow_to_parse_is_parsed_in_the_thread(body):
         threads.append(threading.current_thread().name)
         return batches
 
-    with PooledServer() as served, patch("replog.http.routes.ingest.parse_batches", record_thread):
+    with (
+        PooledServer() as served,
+        patch("replog.http.routes.ingest.route.parse_batches", record_thread),
+    ):
         assert post(served, body).status == 200
         assert len(stored(served)) == 2
     assert [name.startswith("replog-ingest") for name in threads] == [True]
@@ -150,7 +153,7 @@ def test_small_body_that_is_slow_to_parse_is_parsed_in_the_thread(body):
     "body", [b"[%b0]" % (b"0," * 1001), b"[]\n" * 1001], ids=["array", "lines"]
 )
 def test_small_body_with_many_records_is_not_tried_on_the_event_loop(master, body):
-    with patch("replog.http.routes.ingest.parse_batches", wraps=parse_batches) as parse:
+    with patch("replog.http.routes.ingest.route.parse_batches", wraps=parse_batches) as parse:
         assert post(master, body).status == 200
     assert [call.kwargs for call in parse.call_args_list] == [{}]
 

@@ -16,8 +16,10 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 
 from replog.http.limits import Limits
 from replog.http.problems import HttpError
-from replog.http.routes import ingest_body, ingest_json, ingest_otlp
-from replog.http.routes.ingest_body import PROTOBUF_MEDIA_TYPE, Delivery, inflate, parse_batches
+from replog.http.routes.ingest import body as ingest_body
+from replog.http.routes.ingest import json_text as ingest_json
+from replog.http.routes.ingest import otlp as ingest_otlp
+from replog.http.routes.ingest.body import PROTOBUF_MEDIA_TYPE, Delivery, inflate, parse_batches
 
 JSON = "application/json"
 

@@ -17,8 +17,8 @@ from replog.core.state import LinkPhase
 from replog.http.app import create_app
 from replog.http.limits import ClientTimeouts, Limits
 from replog.http.problems import PROBLEMS
-from replog.http.routes.health import STATUSES_BY_ROLE
-from replog.http.routes.openapi import LOG_PATHS, openapi_document
+from replog.http.routes.administration.health import STATUSES_BY_ROLE
+from replog.http.routes.administration.openapi import LOG_PATHS, openapi_document
 from replog.node.status import Role
 from tests.http import provoke
 from tests.http.each import each

@@ -6,8 +6,8 @@ import pytest
 
 from replog.core.types import EntryId
 from replog.http.problems import HttpError
-from replog.http.routes.append_options import parse_options
-from replog.http.routes.read_request import (
+from replog.http.routes.append.options import parse_options
+from replog.http.routes.read.request import (
     DEFAULT_READ_HEADERS,
     WHOLE_LOG_REQUEST,
     ResponseFormat,

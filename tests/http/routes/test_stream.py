@@ -8,7 +8,7 @@ import pytest
 
 from replog.core.types import EntryId
 from replog.http.limits import Limits
-from replog.http.routes import stream as follow
+from replog.http.routes.read import stream as follow
 from replog.node.status import Role
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each

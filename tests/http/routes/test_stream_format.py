@@ -1,6 +1,6 @@
 """The wire formats of a stream."""
 
-from replog.http.routes.stream_format import encode_sse_events, ids_as_cursors
+from replog.http.routes.read.stream_format import encode_sse_events, ids_as_cursors
 
 
 def test_subscribers_with_cursors_share_one_copy_of_a_chunk():

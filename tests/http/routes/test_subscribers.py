@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from replog.core.errors import DamagedLogError
 from replog.core.types import EntryId
 from replog.http.problems import HttpError
-from replog.http.routes.stream_format import StreamFormat, encode_sse_events
-from replog.http.routes.subscribers import (
+from replog.http.routes.read.stream_format import StreamFormat, encode_sse_events
+from replog.http.routes.read.subscribers import (
     IN_FLIGHT_BYTES_MAX,
     WAKE_GROUP_SIZE,
     WHOLE_LOG,
@@ -119,7 +119,7 @@ def test_later_groups_get_up_to_100_entries_that_became_visible_during_the_round
 
 
 def test_only_the_first_group_is_woken_to_read_entries_with_metadata(monkeypatch):
-    monkeypatch.setattr("replog.http.routes.subscribers.SHARED_READ_WAIT_S", DEADLINE_S)
+    monkeypatch.setattr("replog.http.routes.read.subscribers.SHARED_READ_WAIT_S", DEADLINE_S)
 
     async def scenario(node, subscribers):
         count, send_nowait = 3 * WAKE_GROUP_SIZE, Mock(return_value=True)

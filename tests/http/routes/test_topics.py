@@ -8,9 +8,9 @@ import pytest
 from replog.http.json_body import BodyKind
 from replog.http.limits import Limits
 from replog.http.problems import HttpError
-from replog.http.routes import stream as follow
-from replog.http.routes.append import _authorize_append
-from replog.http.routes.append_body import parse_append
+from replog.http.routes.append.body import parse_append
+from replog.http.routes.append.route import _authorize_append
+from replog.http.routes.read import stream as follow
 from replog.node import topics as node_topics
 from replog.tokens import Right, TokenIdentity
 from tests.http.each import each

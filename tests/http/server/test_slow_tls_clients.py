@@ -88,7 +88,7 @@ def test_subscriber_that_the_budget_closes_resumes_without_a_gap(server, tls):
 
 def test_bye_follows_the_complete_entry_after_a_send_timeout(server, tls, monkeypatch, caplog):
     caplog.set_level(logging.INFO, "replog.http")
-    monkeypatch.setattr("replog.http.routes.stream.SEND_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("replog.http.routes.read.stream.SEND_TIMEOUT_S", 0.05)
     with _stalled_stream(server, tls) as stream:
         wait_until(lambda: "reads too slowly" in caplog.text, "the node ends the stream")
         assert stream.ids_to_the_bye() == ([1], {"reason": "slow", "next": 2})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.http.routes.append import AppendInProgress
+from replog.http.routes.append.route import AppendInProgress
 
 
 def _handle_disconnect(append: AppendInProgress) -> None:

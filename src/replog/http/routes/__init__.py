@@ -1,19 +1,7 @@
-"""The routes of the HTTP API.
+"""The routes of the HTTP API, grouped by subject.
 
-append     `POST /logs`; `append_body`, `append_readers` and `append_options` parse the request
-ingest     `POST /ingest/TOPIC`; the other `ingest_*` modules parse the body
-acks       `GET /logs/{id}/acks`
-read       `GET /logs`; the other `read_*` modules parse and describe the request
-stream     `GET /logs/stream`, encoded by `stream_format`; `subscribers` and `topic_router` wake it
-topics     `/topics`
-consumers  `/consumers`
-members    `/members`
-cluster    `/cluster`
-health     `/health`, the probes and the replication delay
-metrics    `/metrics`
-segments   `/segments`
-trim       `/trim`
-openapi    `/openapi.json`
-pages      `/` and `/docs`
-console    the web console
+append          `POST /logs`, and the acknowledgements of an entry
+read            reads, streams, topics, consumers and segments
+ingest          `POST /ingest/TOPIC`
+administration  the state and membership of the cluster, trimming, and the documentation pages
 """

@@ -30,7 +30,7 @@ from replog.http.json_body import (
 )
 from replog.http.limits import Limits
 from replog.http.problems import HttpError, http_error
-from replog.http.routes.append_options import OPTION_PARAMETERS
+from replog.http.routes.append.options import OPTION_PARAMETERS
 
 EXAMPLE_BODY = '{"message": "hello"}'
 JSON_WHITESPACE = b" \t\r\n"

@@ -1,6 +1,6 @@
 """Turn the body of an append into an `AppendRequest`: one message as JSON or text, or a batch.
 
-PURE. `append_readers.py` parses the JSON. This module checks messages, keys and topics against the
+PURE. `readers.py` parses the JSON. This module checks messages, keys and topics against the
 limits and the options of the request.
 """
 
@@ -26,7 +26,7 @@ from replog.http.json_body import (
 )
 from replog.http.limits import Limits
 from replog.http.problems import HttpError, http_error
-from replog.http.routes.append_options import (
+from replog.http.routes.append.options import (
     KEY_PARAMETER,
     OPTION_PARAMETERS,
     TOPIC_PARAMETER,
@@ -38,7 +38,7 @@ from replog.http.routes.append_options import (
     why_key_is_invalid,
     why_topic_is_invalid,
 )
-from replog.http.routes.append_readers import (
+from replog.http.routes.append.readers import (
     APPEND_FIELDS,
     EXAMPLE_BODY,
     JSON_WHITESPACE,

@@ -27,8 +27,8 @@ from replog.http.problems import (
     translate_read_error,
 )
 from replog.http.responses import JSON_HEADER, NO_STORE_HEADER, send_response
-from replog.http.routes.append import LOG_MASTER_HEADER_DOC, refusal_to_problem
-from replog.http.routes.append_options import WRITE_CONCERN_PARAMETER
+from replog.http.routes.append.options import WRITE_CONCERN_PARAMETER
+from replog.http.routes.append.route import LOG_MASTER_HEADER_DOC, refusal_to_problem
 from replog.node.node import Node
 from replog.node.status import BatchOfEntry, Holder, Receipt, Role
 

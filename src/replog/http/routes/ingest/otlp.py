@@ -19,7 +19,7 @@ from typing import Final, Protocol, Self, TypeVar
 import msgspec
 from msgspec.json import encode
 
-from replog.http.routes.ingest_json import array_elements, compact, escape_invalid_utf8
+from replog.http.routes.ingest.json_text import array_elements, compact, escape_invalid_utf8
 
 T = TypeVar("T")
 

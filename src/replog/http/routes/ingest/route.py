@@ -45,10 +45,10 @@ from replog.http.responses import (
     problem_response,
     send_response,
 )
-from replog.http.routes.append import AppendInProgress, AppendRoute, ResponseCallback
-from replog.http.routes.append_body import AppendRequest, expand_batch_key
-from replog.http.routes.append_options import TOPIC_PARAMETER
-from replog.http.routes.ingest_body import (
+from replog.http.routes.append.body import AppendRequest, expand_batch_key
+from replog.http.routes.append.options import TOPIC_PARAMETER
+from replog.http.routes.append.route import AppendInProgress, AppendRoute, ResponseCallback
+from replog.http.routes.ingest.body import (
     PROTOBUF_MEDIA_TYPE,
     Delivery,
     IngestBatch,

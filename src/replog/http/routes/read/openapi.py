@@ -13,7 +13,7 @@ from replog.http.api_schema import (
     schema_reference,
 )
 from replog.http.responses import Entry
-from replog.http.routes.read_request import ENTRY_PARAMETERS, PARAMETERS
+from replog.http.routes.read.request import ENTRY_PARAMETERS, PARAMETERS
 
 _RESPONSE_HEADER_DOCS = {
     "Log-Committed": "The last id that was visible to this read, such as `1042`.",

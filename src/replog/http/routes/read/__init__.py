@@ -1,0 +1,13 @@
+"""The routes that read the log.
+
+route          `GET /logs` and `GET /logs/{id}`; start here
+request        parses the path, query and headers of a read
+openapi        describes the reads in the OpenAPI document
+stream         `GET /logs/stream`
+stream_format  Server-Sent Events and NDJSON
+subscribers    serves streams and long polls as entries become visible
+topic_router   wakes the subscribers whose topic filter matches
+topics         `/topics`
+consumers      `/consumers`
+segments       `/segments`
+"""
