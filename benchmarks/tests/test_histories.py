@@ -8,7 +8,7 @@ from benchmarks.histories import generate_history
 from benchmarks.nodes import benchmark_cluster
 from replog.history.checker import check_history
 from replog.history.parser import read_history
-from tests.house.source import ROOT
+from tests.project.source import ROOT
 
 
 @pytest.mark.parametrize("seed", range(5))

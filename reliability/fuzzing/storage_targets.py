@@ -60,7 +60,7 @@ from replog.storage.scan import SegmentFile, quick_check, scan_file
 from replog.transport.codec import Codec
 from tests.support import format1
 from tests.support.receiver import scan_run, verify_run
-from tests.support.small_log import LOG, Append, make
+from tests.support.single_segment import LOG, Append, make
 
 HEAD = Head(Epoch(3), EntryId(9), bytes(range(32)))
 

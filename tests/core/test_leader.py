@@ -30,10 +30,10 @@ from replog.core.types import GENESIS, EntryId, Epoch, NodeId, Tick
 from replog.core.write_concern import WriteConcern
 from tests.core.harness.disk import make_batch
 from tests.core.harness.lone_follower import is_closed, log_lines, sent
-from tests.core.harness.world import (
+from tests.core.harness.stepped_world import (
     LOG,
     Action,
-    World,
+    SteppedWorld,
     deliver_first_message,
     hello,
     refusal,
@@ -329,7 +329,7 @@ def test_cost_of_a_disconnect_does_not_depend_on_the_number_of_waiters(
     """Searching all waiters at each disconnect would make the cost quadratic."""
 
     def hang_up(count: int) -> float:
-        master = World(2).master  # it is not serving yet, so all appends are queued
+        master = SteppedWorld(2).master  # it is not serving yet, so all appends are queued
         requests = list(map(RequestId, range(count)))
         for request in requests:
             master.step(ev.AppendRequested(request, (b'"x"',), 1, None, keys))
@@ -350,7 +350,7 @@ def test_cost_of_a_disconnect_does_not_depend_on_the_number_of_waiters(
 GONE = LinkId(999)
 
 
-def link_of(world: World, index: int = 0) -> LinkId:
+def link_of(world: SteppedWorld, index: int = 0) -> LinkId:
     link = world.master.replicas.peers[index].link
     assert link is not None
     return link

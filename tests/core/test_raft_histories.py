@@ -7,11 +7,13 @@ import pytest
 from replog.core.events import LeaderTransferRequested, MemberChangeRequested, TrimRequested
 from replog.core.raft import RaftRole
 from replog.core.types import EntryId, ticks
-from tests.core.harness.raft_world import World
+from tests.core.harness.raft_world import RaftWorld
 from tests.core.test_raft import bootstrap
 
 
-def run_history(world: World, steps: int, *, trims: bool = False, has_topics: bool = False) -> None:
+def run_history(
+    world: RaftWorld, steps: int, *, trims: bool = False, has_topics: bool = False
+) -> None:
     """Append and read while nodes crash, pause and are partitioned."""
     rng = world.random
     for number in range(steps):
@@ -58,7 +60,7 @@ def run_history(world: World, steps: int, *, trims: bool = False, has_topics: bo
                 append(world, name, number)
 
 
-def change_membership(world: World, name: str) -> None:
+def change_membership(world: RaftWorld, name: str) -> None:
     """Add a node, or remove one if at least three remain."""
     if world.master is None:
         return
@@ -75,7 +77,7 @@ def change_membership(world: World, name: str) -> None:
         world.deliver(world.master, MemberChangeRequested(add_peer_url=joins))
 
 
-def damage_disk(world: World, name: str) -> None:
+def damage_disk(world: RaftWorld, name: str) -> None:
     """Wipe or corrupt one disk, or make every node lose its tail."""
     if world.may_hurt(name) and world.random.random() < 0.3:
         world.black_out()
@@ -87,7 +89,7 @@ def damage_disk(world: World, name: str) -> None:
             world.lose_end(name, world.random.randint(1, 5))
 
 
-def append(world: World, name: str, number: int) -> None:
+def append(world: RaftWorld, name: str, number: int) -> None:
     """Send one to three appends, usually to the leader, or retry one that had a key."""
     rng = world.random
     options = {
@@ -108,7 +110,7 @@ def append(world: World, name: str, number: int) -> None:
         world.append(to, text, keys=keys, **options)
 
 
-def append_to_topic(world: World, name: str, number: int) -> None:
+def append_to_topic(world: RaftWorld, name: str, number: int) -> None:
     """Send several appends to one topic, most of them with the same precondition."""
     rng = world.random
     topic = rng.choice(("order", "stock", None))
@@ -124,7 +126,7 @@ def append_to_topic(world: World, name: str, number: int) -> None:
             world.append(to, text, topics=(topic,) if topic else (), **options)
 
 
-def read(world: World, name: str) -> None:
+def read(world: RaftWorld, name: str) -> None:
     """Send a read with random requirements to a node, which may be a deposed leader."""
     rng = world.random
     options = {}
@@ -138,7 +140,7 @@ def read(world: World, name: str) -> None:
 
 
 def check_history(
-    seed: int, kind: type[World] = World, *, trims: bool = False, has_topics: bool = False
+    seed: int, kind: type[RaftWorld] = RaftWorld, *, trims: bool = False, has_topics: bool = False
 ) -> None:
     """Run one seeded history. The world asserts the guarantees as it runs."""
     late = "" if seed % 4 else "bc"[seed % 8 // 4 :]

@@ -29,10 +29,10 @@ from replog.core.progress import (
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, Tick
 from tests.core.harness.disk import Batch, chain
 from tests.core.harness.lone_follower import is_closed, log_lines, sent
-from tests.core.harness.world import (
+from tests.core.harness.stepped_world import (
     LOG,
     Action,
-    World,
+    SteppedWorld,
     deliver_first_message,
     hello,
     refusal,
@@ -64,7 +64,7 @@ def test_refused_follower_is_logged_once_across_redials() -> None:
 
 
 def test_follower_awaiting_its_welcome_does_not_time_out() -> None:
-    world = World(2)
+    world = SteppedWorld(2)
     world.hold(1, LOG)
     world.nodes[1].disk.log_id = LogId("older")
     world.begin()
@@ -113,7 +113,7 @@ def test_a_paused_secondary_is_declared_down_by_ticks() -> None:
 
 def test_silent_new_link_times_out_even_if_the_follower_was_already_unhealthy() -> None:
     """The follower's host lost power after connecting, so the link stays open and silent."""
-    world = World(1)
+    world = SteppedWorld(1)
     world.begin()
     world.master.step(ev.Ticked(Tick(world.master.state.now + 600)))
     (peer,) = world.master.replicas.peers
@@ -146,9 +146,9 @@ def test_send_result_from_before_a_new_report_is_ignored() -> None:
 # --- R3: rejoin -----------------------------------------------------------------------------
 
 
-def secondary_with(log: list[Batch], *, commit_id: int) -> World:
+def secondary_with(log: list[Batch], *, commit_id: int) -> SteppedWorld:
     """Return a serving world whose follower held `log`. The leader holds four entries."""
-    world = World(1)
+    world = SteppedWorld(1)
     world.hold(0, LOG)
     world.hold(1, log, commit_id=commit_id)
     world.begin()
@@ -181,7 +181,7 @@ def test_divergent_committed_entry_stops_the_link_without_truncation(
     kind: Literal["note", "log"],
 ) -> None:
     own = chain(LOG[1].head, 1, "own 3", "own 4")
-    world = World(1)
+    world = SteppedWorld(1)
     world.hold(0, LOG)
     world.hold(1, LOG[:2] + own, commit_id=3 if kind == "note" else 4)
     world.restart(0)
@@ -285,7 +285,7 @@ def test_followers_own_refusal_does_not_supersede_the_leader(
 
 
 def test_displayed_state_follows_the_link_until_a_refusal() -> None:
-    world = World(1)
+    world = SteppedWorld(1)
     world.begin()
     (peer,) = world.master.replicas.peers
     shown = [peer.display_state]
@@ -304,7 +304,7 @@ def test_displayed_state_follows_the_link_until_a_refusal() -> None:
 
 def test_lookup_for_an_earlier_report_does_not_match_the_next() -> None:
     """The follower's log has changed since, so a stream from its old head would not fit."""
-    world = World(1, slow_reads=True)
+    world = SteppedWorld(1, slow_reads=True)
     world.hold(0, LOG)
     world.hold(1, LOG[:3])
     world.begin()

@@ -10,7 +10,7 @@ import pytest
 from replog.core.effects import Stored
 from replog.core.types import NodeId
 from tests.core.harness.raft_node import Disk, FixedLeaderNode, Node
-from tests.core.harness.raft_world import World
+from tests.core.harness.raft_world import RaftWorld
 
 
 def corrupt_tail(master: Node) -> None:
@@ -29,7 +29,7 @@ def older_copy(master: Node) -> None:
 def test_single_voter_adopts_entries_from_a_follower(
     hurt: Callable[[Node], None], nodes: int
 ) -> None:
-    world = World(3, nodes=nodes, late="c")  # c is down, so no membership is appended
+    world = RaftWorld(3, nodes=nodes, late="c")  # c is down, so no membership is appended
     concern = 2
     world.run_until(lambda: world.master and world.master.core.leader.is_serving)
     for number in range(4):
@@ -52,7 +52,7 @@ def test_single_voter_adopts_entries_from_a_follower(
     world.run_until(lambda: texts == [text for _, text, _ in copy.disk.entries()])
 
 
-class FixedLeaderWorld(World):
+class FixedLeaderWorld(RaftWorld):
     """A world whose first node is a fixed master."""
 
     def new_node(self, name: str, *, named: tuple[str, ...]) -> Node:
@@ -60,7 +60,7 @@ class FixedLeaderWorld(World):
         return kind(name, begins=bool(named), named=named, disk=Disk(NodeId(name)))
 
 
-def hurt(world: World, old: Disk | None) -> bool:
+def hurt(world: RaftWorld, old: Disk | None) -> bool:
     """Make the leader lose entries that a running follower has. Return whether it could."""
     master, copies = world.nodes["a"], [one for one in world.nodes.values() if one.name != "a"]
     log = master.disk.log
@@ -83,10 +83,10 @@ def hurt(world: World, old: Disk | None) -> bool:
     return True
 
 
-@pytest.mark.parametrize("kind", [World, FixedLeaderWorld])
+@pytest.mark.parametrize("kind", [RaftWorld, FixedLeaderWorld])
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_acknowledged_entries_survive_any_loss_of_a_single_voter(
-    kind: type[World], nodes: int
+    kind: type[RaftWorld], nodes: int
 ) -> None:
     for seed in range(60):
         world = kind(seed, nodes=nodes)
@@ -111,9 +111,9 @@ def test_acknowledged_entries_survive_any_loss_of_a_single_voter(
 
 
 @pytest.mark.parametrize(
-    ("kind", "nodes"), [(World, 2), (FixedLeaderWorld, 2), (FixedLeaderWorld, 3)]
+    ("kind", "nodes"), [(RaftWorld, 2), (FixedLeaderWorld, 2), (FixedLeaderWorld, 3)]
 )
-def test_a_restart_adds_nothing_to_a_log_with_one_voter(kind: type[World], nodes: int) -> None:
+def test_a_restart_adds_nothing_to_a_log_with_one_voter(kind: type[RaftWorld], nodes: int) -> None:
     """A fixed leader also never appends a membership."""
     world = kind(1, nodes=nodes)
     world.run_until(lambda: world.master and world.master.core.leader.is_serving)

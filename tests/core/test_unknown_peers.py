@@ -9,7 +9,7 @@ from replog.core.handshake import HANDSHAKES_MAX
 from replog.core.messages import Fetch, Heartbeat, Welcome
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick, ticks
 from tests.core.harness.lone_follower import LINK, LOG, FollowerHarness, sent
-from tests.core.harness.world import World
+from tests.core.harness.stepped_world import SteppedWorld
 
 UNKNOWN_LINK = LinkId(7)
 
@@ -76,7 +76,7 @@ def test_heartbeat_of_an_unknown_peer_does_not_move_the_commit_index() -> None:
 
 def test_follower_awaiting_its_welcome_receives_heartbeats() -> None:
     """Otherwise the follower would close the link as idle."""
-    world = World(2)
+    world = SteppedWorld(2)
     world.hold(1, LOG)
     world.nodes[1].disk.log_id = LogId("older")
     world.begin()

@@ -11,7 +11,7 @@ from replog.core.errors import ConfigurationError, DirectoryLockedError, Storage
 from replog.core.messages import CommitUpdate
 from replog.core.types import GENESIS, EntryId, Epoch
 from replog.node.restore_from_peers import RestoreError, restore
-from tests.house.source import ROOT
+from tests.project.source import ROOT
 from tests.support.fake_master import FakeMaster, batch
 from tests.support.nodes import until
 

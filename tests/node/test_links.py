@@ -11,7 +11,7 @@ from replog.core.messages import Batches
 from replog.core.types import GENESIS, Epoch
 from replog.node.links import LARGE_PAYLOAD_BYTES, VERIFY_SLICE_BYTES, BatchVerifier
 from replog.storage.batches import BadBatch
-from tests.support.small_log import LOG, Append, make
+from tests.support.single_segment import LOG, Append, make
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from replog.testing import free_ports
-from tests.house.source import ROOT
+from tests.project.source import ROOT
 from tests.support.cluster import clean_environment, responds
 from tests.support.waiting import wait_until
 

@@ -22,7 +22,7 @@ import yaml
 from replog import Client, UnreachableError
 from replog.testing import HOST, free_ports
 from replog.tokens import add_token
-from tests.house.source import ROOT
+from tests.project.source import ROOT
 from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, wait_live
 from tests.support.prerequisites import ROOT as ROOT_USER

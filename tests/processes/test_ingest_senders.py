@@ -16,7 +16,7 @@ from urllib.error import HTTPError
 import pytest
 
 from replog.testing import LocalCluster, free_ports
-from tests.house.source import ROOT
+from tests.project.source import ROOT
 from tests.support.tools import needs
 from tests.support.waiting import DEADLINE_S, wait_until
 

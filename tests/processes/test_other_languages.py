@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from replog.client import Client
-from tests.house.source import ROOT
+from tests.project.source import ROOT
 from tests.support.cluster import MASTER, ProcessCluster, clean_environment
 from tests.support.tools import needs
 from tests.support.waiting import wait_until

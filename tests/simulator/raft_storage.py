@@ -24,7 +24,7 @@ from replog.node.status import Role
 from replog.storage.batches import BadBatch, ChainDivergedError
 from replog.storage.log import Log
 from tests.core.harness.raft_node import Batch, Node
-from tests.core.harness.raft_world import World
+from tests.core.harness.raft_world import RaftWorld
 from tests.simulator.disk import SimFilesystem
 from tests.simulator.images import Directory
 from tests.simulator.invariants import SEGMENTS
@@ -401,7 +401,7 @@ def _as_json(messages: tuple[bytes, ...]) -> tuple[bytes, ...]:
     return tuple(b'"%b"' % message for message in messages)
 
 
-class StoredWorld(World):
+class StoredWorld(RaftWorld):
     """A cluster of `StoredNode` instances."""
 
     def new_node(self, name: str, *, named: tuple[str, ...]) -> Node:

@@ -16,27 +16,27 @@ from replog.core.messages import VoteResponse
 from replog.core.raft import RaftRole
 from replog.core.types import TICK_S, ticks
 from tests.core.harness.raft_node import Node
-from tests.core.harness.raft_world import DiskFault, World
+from tests.core.harness.raft_world import DiskFault, RaftWorld
 from tests.core.test_raft import bootstrap, voters
 
 
-def cluster(seed: int, nodes: int = 3) -> World:
+def cluster(seed: int, nodes: int = 3) -> RaftWorld:
     """Return an idle cluster whose nodes redial as quickly as real ones."""
-    world = World(seed, nodes=nodes)
+    world = RaftWorld(seed, nodes=nodes)
     world.redial = (10, 10)
     bootstrap(world).run(2.0)
     return world
 
 
-def followers(world: World) -> list[str]:
+def followers(world: RaftWorld) -> list[str]:
     return [name for name, node in world.nodes.items() if node is not world.master]
 
 
-def highest_epoch(world: World) -> int:
+def highest_epoch(world: RaftWorld) -> int:
     return max(node.core.epoch if node.core else node.disk.epoch for node in world.nodes.values())
 
 
-def await_successor(world: World, old: Node, *, within_s: float) -> float:
+def await_successor(world: RaftWorld, old: Node, *, within_s: float) -> float:
     """Run until another node serves appends, and return how many seconds that took."""
     started_at = world.now
     world.run_until(
@@ -46,13 +46,13 @@ def await_successor(world: World, old: Node, *, within_s: float) -> float:
     return (world.now - started_at) * TICK_S
 
 
-def transfer_leadership(world: World, name: str) -> None:
+def transfer_leadership(world: RaftWorld, name: str) -> None:
     world.deliver(world.master, LeaderTransferRequested(transferee=name))
     world.run_until(lambda: world.master is world.nodes[name] and voters(world))
     world.run(2.0)
 
 
-def restart_all(world: World) -> None:
+def restart_all(world: RaftWorld) -> None:
     for name, node in world.nodes.items():
         if node.core is not None:
             world.stop(name, power=False)
@@ -205,21 +205,21 @@ def test_failover_is_quick_and_rarely_splits_the_vote(fault, median_s, nodes) ->
     assert epochs <= len(pauses) + 2
 
 
-def slow_links(world: World) -> None:
+def slow_links(world: RaftWorld) -> None:
     world.latency = ticks(0.6)
 
 
-def slow_disks(world: World) -> None:
+def slow_disks(world: RaftWorld) -> None:
     world.disk_faults = dict.fromkeys(world.nodes, DiskFault.SLOW)
 
 
-def short_pause_of_the_leader(world: World) -> None:
+def short_pause_of_the_leader(world: RaftWorld) -> None:
     world.pause(world.master.name)
     world.run(0.6)
     world.wake(world.master.name)
 
 
-def reset_of_the_leaders_connections(world: World) -> None:
+def reset_of_the_leaders_connections(world: RaftWorld) -> None:
     for name, link in list(world.ends):
         if name == world.master.name:
             world.close(name, link, "reset by the network")

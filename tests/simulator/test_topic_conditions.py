@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from replog.core.append.request import Append
 from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.topics import TopicLastIdCache
-from tests.core.harness.raft_world import World
+from tests.core.harness.raft_world import RaftWorld
 from tests.core.test_raft_histories import check_history
 from tests.simulator import actions
 from tests.simulator.history import run
@@ -82,7 +82,7 @@ def test_simulator_finds_a_planted_bug_in_conditions(bug, monkeypatch):
         list(map(run, SEEDS))
 
 
-class FailoverWorld(World):
+class FailoverWorld(RaftWorld):
     """Nodes that elect their master, where each conditional append names two topics."""
 
     def __init__(self, *args, **kwargs):

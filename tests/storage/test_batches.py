@@ -39,7 +39,7 @@ from replog.storage.recovery import looks_complete
 from tests.support import format1
 from tests.support.receiver import scan_run
 from tests.support.sampling import sample
-from tests.support.small_log import APPENDS, LOG, SMALL, START_MS, Append, make, scan, verify
+from tests.support.single_segment import APPENDS, LOG, SMALL, START_MS, Append, make, scan, verify
 
 # --- round trips --------------------------------------------------------------------------
 

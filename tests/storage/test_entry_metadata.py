@@ -13,7 +13,7 @@ from replog.storage.entry_metadata import (
     entry_lines_with_metadata,
 )
 from replog.storage.format import encode_message, header_line
-from tests.support.small_log import LOG, START_MS, verify
+from tests.support.single_segment import LOG, START_MS, verify
 
 SALT = bytes(range(16))
 

@@ -75,8 +75,8 @@ def launch(
         startup_variables = {
             name: environment[name] for name in STARTUP_VARIABLES if name in environment
         }
-        launcher = _launcher(tuple(startup_variables.items()))
-        return launcher.start(
+        fork_server = _fork_server(tuple(startup_variables.items()))
+        return fork_server.start(
             program, arguments, environment, output=output, errors=errors or output, stdin=stdin
         )
     with (
@@ -94,31 +94,37 @@ def launch(
 
 
 @cache
-def _launcher(environment: tuple[tuple[str, str], ...]) -> _LauncherClient:
-    """Return this process's launcher for `environment`. It exits with this process."""
-    launcher = _LauncherClient(dict(environment))
-    atexit.register(launcher.close)
-    return launcher
+def _fork_server(environment: tuple[tuple[str, str], ...]) -> _ForkServerClient:
+    """Return this process's fork server for `environment`. It exits with this process."""
+    fork_server = _ForkServerClient(dict(environment))
+    atexit.register(fork_server.close)
+    return fork_server
 
 
-class _LauncherClient:
-    """The client side of `tests.support.launcher`."""
+class _ForkServerClient:
+    """The client side of `tests.support.fork_server`."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
-        self._socket, launcher_end = socket.socketpair()
+        self._socket, fork_server_end = socket.socketpair()
         self._messages = self._socket.makefile("rb", 0)
         self._statuses: dict[int, int] = {}
-        command = [sys.executable, "-u", "-m", "tests.support.launcher", str(launcher_end.fileno())]
-        with launcher_end:
+        command = [
+            sys.executable,
+            "-u",
+            "-m",
+            "tests.support.fork_server",
+            str(fork_server_end.fileno()),
+        ]
+        with fork_server_end:
             self._process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
                 env={**os.environ, "PYTHONPATH": f"{ROOT / 'src'}:{ROOT}", **environment},
-                pass_fds=[launcher_end.fileno()],
+                pass_fds=[fork_server_end.fileno()],
             )
 
     def close(self) -> None:
-        """Stop the launcher, which kills any nodes that a test left running."""
+        """Stop the fork server, which kills any nodes that a test left running."""
         self._messages.close()
         self._socket.close()
         self._process.wait()
@@ -158,9 +164,9 @@ class _LauncherClient:
         return self._statuses[pid]
 
     def _receive(self) -> int | None:
-        """Handle one message from the launcher. Return the pid if it reports a started process."""
+        """Handle one message from the fork server. Return the pid if a process has started."""
         line = self._messages.readline()
-        assert line, "the launcher has died; see its output above"
+        assert line, "the fork server has died; see its output above"
         message: dict[str, int] = json.loads(line)
         if "started" in message:
             return message["started"]
@@ -169,17 +175,17 @@ class _LauncherClient:
 
 
 class _ForkedProcess:
-    """A process that the launcher forked, with the interface of `subprocess.Popen`."""
+    """A process that the fork server forked, with the interface of `subprocess.Popen`."""
 
-    def __init__(self, pid: int, launcher: _LauncherClient) -> None:
+    def __init__(self, pid: int, fork_server: _ForkServerClient) -> None:
         self.pid = pid
-        self._launcher = launcher
+        self._fork_server = fork_server
 
     def poll(self) -> int | None:
-        return self._launcher.status(self.pid, timeout_s=0)
+        return self._fork_server.status(self.pid, timeout_s=0)
 
     def wait(self, timeout: float | None = None) -> int:
-        status = self._launcher.status(self.pid, timeout_s=timeout)
+        status = self._fork_server.status(self.pid, timeout_s=timeout)
         if status is None:
             assert timeout is not None
             raise subprocess.TimeoutExpired(f"replog, process {self.pid}", timeout)

@@ -9,16 +9,16 @@ from replog.core.effects import AppendPending, FindTopicLastId, RefusalReason, R
 from replog.core.events import RequestId
 from replog.core.types import EntryId, Tick
 from replog.core.write_concern import WriteConcern
-from tests.core.harness.world import World, serving_world
+from tests.core.harness.stepped_world import SteppedWorld, serving_world
 
 
-def outcome(world: World, request: int) -> object:
+def outcome(world: SteppedWorld, request: int) -> object:
     world.settle()
     return world.outcome(request)
 
 
 def await_acks(
-    world: World, entry_id: int, *, w: WriteConcern | None = None, timeout: int | None = None
+    world: SteppedWorld, entry_id: int, *, w: WriteConcern | None = None, timeout: int | None = None
 ) -> int:
     world.next_request += 1
     request = RequestId(world.next_request)
@@ -92,11 +92,13 @@ def test_commit_update_is_sent_when_no_queued_append_can_be_stored() -> None:
 # --- conditions on a topic ------------------------------------------------------------------------
 
 
-def to(world: World, topic: str, text: str = "x", *, expect: int | None = None, **options) -> int:
+def to(
+    world: SteppedWorld, topic: str, text: str = "x", *, expect: int | None = None, **options
+) -> int:
     return world.append(text, topics=(topic,), expect=expect, **options)
 
 
-def take_lookups(world: World) -> list[FindTopicLastId]:
+def take_lookups(world: SteppedWorld) -> list[FindTopicLastId]:
     """Remove and return the leader's pending topic lookups, as if they hung."""
     reading = world.nodes[0].reading
     taken = [job for job in reading if isinstance(job, FindTopicLastId)]

@@ -4,7 +4,7 @@ import ast
 import re
 from functools import cache
 
-from tests.house.source import (
+from tests.project.source import (
     ROOT,
     dotted_name,
     imports_of,

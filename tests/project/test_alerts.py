@@ -5,7 +5,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.house.source import ROOT
+from tests.project.source import ROOT
 from tests.support.tools import needs
 
 

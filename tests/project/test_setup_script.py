@@ -10,7 +10,7 @@ import tomllib
 import pytest
 
 from replog.config import load_settings
-from tests.house.source import ROOT
+from tests.project.source import ROOT
 
 OLD_PYTHON = """#!/bin/sh
 case "$1" in --version) echo "Python 3.9.2" ;; *) exit 1 ;; esac

@@ -6,7 +6,7 @@ from functools import cache
 
 import pytest
 
-from tests.house.source import ROOT, SOURCE
+from tests.project.source import ROOT, SOURCE
 
 PAGE = (ROOT / "docs/operations/troubleshooting.md").read_text()
 MESSAGES = re.findall(r"^> (.+)$", PAGE, re.MULTILINE)
