@@ -10,8 +10,8 @@ from replog import AsyncClient, Client, OtherLogError
 from replog.core.types import LogId
 from replog.node.status import Role
 from tests.http.each import each
+from tests.http.entries import append
 from tests.http.fake_node import HEALTH
-from tests.http.routes.test_stream import append
 from tests.http.server_pool import PooledServer
 from tests.support.subscribers import Stream
 

@@ -14,6 +14,7 @@ from replog.http.routes.read import stream as follow
 from replog.node import topics as node_topics
 from replog.tokens import Right, TokenIdentity
 from tests.http.each import each
+from tests.http.entries import next_entry
 from tests.support.subscribers import Stream
 
 BATCH = b'[{"message":"x","topic":"a"},{"message":"y"%b}]'
@@ -231,15 +232,6 @@ def test_only_topic_requests_are_refused_while_the_index_is_built(orders, monkey
 
 
 # --- streams ----------------------------------------------------------------------------------
-
-
-def next_entry(stream):
-    """Return the next entry, skipping heartbeats."""
-    while (event := stream.event()).kind != "message":
-        assert event.kind in (":", "retry"), event
-    entry = json.loads(event.data)
-    assert entry["id"] == event.id
-    return entry
 
 
 def test_topic_stream_delivers_each_entry_once_across_reconnects(orders):

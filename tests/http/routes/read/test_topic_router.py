@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from replog.http.routes.read import topic_router
-from tests.http.routes.test_topics import next_entry
+from tests.http.entries import next_entry
 from tests.support.subscribers import Stream
 from tests.support.waiting import wait_until
 

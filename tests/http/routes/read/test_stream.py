@@ -6,12 +6,11 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from replog.core.types import EntryId
 from replog.http.limits import Limits
 from replog.http.routes.read import stream as follow
 from replog.node.status import Role
-from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
+from tests.http.entries import append, make_visible, store
 from tests.http.raw import request_bytes
 from tests.http.server_pool import PooledServer
 from tests.support.subscribers import Stream, open_stream
@@ -22,30 +21,6 @@ LINES = {"Accept": "application/x-ndjson"}
 
 def subscribers_of(server):
     return server.app.log_routes.streams.subscribers
-
-
-def store(server, *messages):
-    """Store entries without making them visible."""
-
-    def on_loop():
-        for message in messages:
-            entry_id = EntryId(len(server.node.lines) + 1)
-            server.node.lines.append(entry_line(entry_id, encode_message(message)))
-
-    server.on_loop(on_loop)
-
-
-def make_visible(server, last=None):
-    """Make all entries visible, or those up to `last`."""
-    node = server.node
-    server.on_loop(
-        lambda: node.commit_watcher.make_visible(EntryId(len(node.lines) if last is None else last))
-    )
-
-
-def append(server, *messages):
-    store(server, *messages)
-    make_visible(server)
 
 
 @pytest.fixture
