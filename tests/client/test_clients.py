@@ -20,7 +20,7 @@ from replog.client import (
     UnreachableError,
     pagination,
 )
-from replog.client.wire import normalize_urls
+from replog.client.urls import normalize_urls
 from tests.client.both_clients import follow
 from tests.client.fake_cluster import (
     URLS,

@@ -8,7 +8,7 @@ import pytest
 
 from replog.client.consumer.progress import FAILED_ENTRIES_MAX, ConsumerProgress
 from replog.client.errors import TrimmedError
-from replog.client.wire import LeasedConsumer
+from replog.client.results import LeasedConsumer
 from replog.core.types import TICK_S
 from tests.core.harness.consumer_world import ConsumerWorld
 

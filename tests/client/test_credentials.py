@@ -6,7 +6,7 @@ import pytest
 
 from replog.client import Client, ClientError
 from replog.client.connections import strip_invisible
-from replog.client.wire import normalize_urls
+from replog.client.urls import normalize_urls
 from tests.client.fake_cluster import FakeCluster, problem, respond_with
 from tests.client.fake_server import served
 

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from replog.client import errors
+from replog.client.backoff import RetryBudget
 from replog.client.errors import (
     ERROR_CLASS_BY_PROBLEM,
     NotANodeError,
@@ -16,7 +17,7 @@ from replog.client.errors import (
     UnreachableError,
 )
 from replog.client.responses import PermanentFailure, RetryLater, TryOtherNode, classify_response
-from replog.client.retry import RetryBudget, most_informative_error
+from replog.client.retry import most_informative_error
 from replog.client.wire import NodeResponse, TransportFailure
 from replog.http.problems import PROBLEMS, ProblemDetails
 

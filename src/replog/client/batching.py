@@ -18,7 +18,8 @@ import msgspec
 
 from replog.client.arguments import Json, message_to_text
 from replog.client.errors import ClientError, ClosedError, InDoubtError, NotSentError
-from replog.client.wire import Appended, AppendedMany, OutgoingEntry, validate_topic
+from replog.client.results import Appended, AppendedMany
+from replog.client.wire import OutgoingEntry, validate_topic
 
 QUEUED_OVERHEAD_BYTES = 100
 """The approximate memory that a queued message needs in addition to its own bytes."""

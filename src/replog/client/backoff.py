@@ -1,0 +1,88 @@
+"""How long a call is retried, and how long it pauses between attempts.
+
+PURE.
+"""
+
+from __future__ import annotations
+
+from replog.client.transport import Transport
+
+BACKOFF_S_MIN = 0.05
+BACKOFF_S_MAX = 2.0
+MAJORITY_WAIT_S_MIN = 30.0
+"""The minimum time for which an append without a `timeout` is retried while the master waits for a
+majority."""
+
+
+# --- backoff ------------------------------------------------------------------------------------
+
+
+class RetryBudget:
+    """Decides how long a call retries, and how long it pauses between rounds over the nodes.
+
+    Pauses double from 50 ms to 2 s. Jitter shortens each by up to half, so that clients do not all
+    return at once. `retry_for_s` counts from the first failure since the last progress, so waiting
+    for a response does not use it up.
+
+    Args:
+        within_s: the time left until the call's deadline, or None if it has no deadline.
+    """
+
+    def __init__(
+        self,
+        transport: Transport,
+        *,
+        retry_for_s: float | None,
+        within_s: float | None = None,
+    ) -> None:
+        self.retry_for_s = retry_for_s
+        self._deadline = None if within_s is None else transport.clock() + within_s
+        self._clock = transport.clock
+        self._jitter = transport.jitter
+        self._failing_since: float | None = None
+        self._rounds = 0
+
+    def extend(self, retry_for_s: float) -> None:
+        """Retry for `retry_for_s` after a failure, even beyond the call's deadline."""
+        self.retry_for_s = retry_for_s
+        self._deadline = None
+
+    def record_contact(self) -> None:
+        """Restart the retry period, because a node responded."""
+        self._failing_since = None
+
+    def extend_while_awaiting_majority(self) -> None:
+        """Extend the budget, because a node has the append and is waiting for a majority.
+
+        The wait may last until the call's deadline. A call without a deadline keeps a limit of at
+        least `MAJORITY_WAIT_S_MIN`, because the majority may never return.
+        """
+        if self._deadline is not None:
+            self.retry_for_s = None
+        elif self.retry_for_s is not None:
+            self.retry_for_s = max(self.retry_for_s, MAJORITY_WAIT_S_MIN)
+
+    def reset(self) -> None:
+        """Restart the retry period and the backoff, because a request succeeded."""
+        self._failing_since = None
+        self._rounds = 0
+
+    def next_backoff_s(self, *, at_least_s: float = 0.0) -> float | None:
+        """Return the pause after a failed round, or None to give up.
+
+        The last round starts when the time is up, so that it finds a node that returned during the
+        last pause.
+        """
+        now = self._clock()
+        if self._failing_since is None:
+            self._failing_since = now
+        pause_s = min(BACKOFF_S_MAX, BACKOFF_S_MIN * 2.0 ** min(self._rounds, 10))
+        pause_s = max(at_least_s, pause_s * (1 - self._jitter() / 2))
+        self._rounds += 1
+        deadlines = [] if self._deadline is None else [self._deadline]
+        if self.retry_for_s is not None:
+            deadlines.append(self._failing_since + self.retry_for_s)
+        if not deadlines:
+            return pause_s
+        remaining_s = min(deadlines) - now
+        return min(pause_s, remaining_s) if remaining_s > 0 else None

@@ -1,0 +1,56 @@
+"""The interface through which the client's logic reaches the network, the clock and randomness.
+
+PURE. `connections.py` implements it.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from replog.client.errors import (
+    ClientError,
+)
+from replog.client.wire import (
+    NodeRequest,
+    NodeResponse,
+    TransportFailure,
+)
+
+
+class ByteStream(Protocol):
+    """A streaming response body."""
+
+    async def read(self) -> bytes | TransportFailure:
+        """Return the next chunk, or empty bytes at the end of the stream."""
+        ...
+
+    async def close(self) -> None: ...
+
+
+class Transport(Protocol):
+    """The client's access to the network, the clock and randomness. Tests substitute their own.
+
+    `ask` and `open` raise ClosedError once the client is closed.
+    """
+
+    async def ask(self, call: NodeRequest) -> NodeResponse | TransportFailure: ...
+
+    async def open(self, call: NodeRequest) -> ByteStream | NodeResponse | TransportFailure:
+        """Return a stream if the status is 200, and otherwise the response or the failure."""
+        ...
+
+    async def pause(self, seconds: float) -> None: ...
+
+    def clock(self) -> float:
+        """Return monotonic seconds."""
+        ...
+
+    def jitter(self) -> float:
+        """Return a uniformly distributed number between 0 and 1."""
+        ...
+
+    def new_key(self) -> str: ...
+
+    def on_retry(self, error: ClientError) -> None:
+        """Report the error of a failed round, before the next round starts."""
+        ...
