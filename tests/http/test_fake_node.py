@@ -16,6 +16,7 @@ from replog.core.types import EntryId, ticks
 from replog.http.routes.administration.health import health_fields
 from replog.http.routes.administration.openapi import schemas
 from replog.node.node import start_node
+from replog.node.pending_requests import AppendCommand
 from replog.node.status import Receipt, Role
 from replog.storage.format import encode_message
 from tests.http.each import each
@@ -65,13 +66,13 @@ async def test_append_outcomes_are_the_same(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         assert node.role is Role.MASTER
         hello = (encode_message("hello"),)
-        assert await node.append(hello, concern=1, timeout_s=None) == Stored(
+        assert await node.append(AppendCommand(hello, concern=1)) == Stored(
             EntryId(1), EntryId(1), 1, 3
         )
-        assert await node.append(hello, concern=None, timeout_s=0.0) == AppendPending(
+        assert await node.append(AppendCommand(hello), timeout_s=0.0) == AppendPending(
             EntryId(2), EntryId(2), 3, URLS[:1]
         )
-        refused = await node.append(hello, concern=4, timeout_s=None)
+        refused = await node.append(AppendCommand(hello, concern=4))
         assert isinstance(refused, Refused)
         assert refused.reason is RefusalReason.BAD_WRITE_CONCERN
         assert "3" in refused.detail
@@ -83,8 +84,8 @@ async def test_append_outcomes_are_the_same(start, tmp_path):
 async def test_entries_are_lines_with_their_newlines(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         for text in ("one", "two\n", "three"):
-            await node.append((encode_message(text),), concern=1, timeout_s=None)
-        chunks = [chunk async for chunk in node.entries(EntryId(2), EntryId(3))]
+            await node.append(AppendCommand((encode_message(text),), concern=1))
+        chunks = [chunk async for chunk in node.reader.read(EntryId(2), EntryId(3))]
         assert b"".join(chunks) == b'{"id":2,"message":"two\\n"}\n{"id":3,"message":"three"}\n'
         assert all(chunk.endswith(b"\n") for chunk in chunks)
 
@@ -93,7 +94,7 @@ async def test_entries_are_lines_with_their_newlines(start, tmp_path):
 async def test_stop_completes_waiting_appends_and_refuses_new_ones(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, stop):
         waiting = asyncio.ensure_future(
-            node.append((encode_message("waits"),), concern=3, timeout_s=None)
+            node.append(AppendCommand((encode_message("waits"),), concern=3))
         )
         await _until_committed(node)
         assert not waiting.done()
@@ -106,7 +107,7 @@ async def test_stop_completes_waiting_appends_and_refuses_new_ones(start, tmp_pa
 async def test_a_cancelled_append_leaves_its_entry(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         waiting = asyncio.ensure_future(
-            node.append((encode_message("waits"),), concern=3, timeout_s=None)
+            node.append(AppendCommand((encode_message("waits"),), concern=3))
         )
         await _until_committed(node)
         waiting.cancel()
@@ -120,17 +121,17 @@ async def test_started_append_completes_later_or_can_be_abandoned(start, tmp_pat
     async with start(tmp_path / start.__name__) as (node, stop):
         outcomes = []
         hello = (encode_message("hello"),)
-        node.begin_append(hello, concern=1, timeout_s=None, on_outcome=outcomes.append)
+        node.begin_append(AppendCommand(hello, concern=1), None, outcomes.append)
         assert outcomes == []
         while not outcomes:  # noqa: ASYNC110 - a callback has no event
             await asyncio.sleep(0)
         assert outcomes == [Stored(EntryId(1), EntryId(1), 1, 3)]
-        waiting = node.begin_append(hello, concern=3, timeout_s=None, on_outcome=outcomes.append)
+        waiting = node.begin_append(AppendCommand(hello, concern=3), None, outcomes.append)
         while (await node.read_point()).committed_id < 2:  # noqa: ASYNC110
             await asyncio.sleep(0)
         node.abandon(waiting)
         stop()
-        assert isinstance(await node.append(hello, concern=1, timeout_s=None), Refused | Stored)
+        assert isinstance(await node.append(AppendCommand(hello, concern=1)), Refused | Stored)
         assert len(outcomes) == 1
 
 
@@ -149,18 +150,18 @@ async def test_page_hash_and_time_lookups_give_the_same_results(start, tmp_path)
     async with start(tmp_path / start.__name__) as (node, _stop):
         if isinstance(node, FakeNode):
             node.in_memory_entries = 1000
-        assert await node.first_id_since(0) == 1
+        assert await node.reader.first_id_since(0) == 1
         for text in ("one", "two", "three"):
-            await node.append((encode_message(text),), concern=1, timeout_s=None)
+            await node.append(AppendCommand((encode_message(text),), concern=1))
         await _until_committed(node)
         assert node.read_point_now() == await node.read_point()
-        page = node.try_read_page(EntryId(2), EntryId(3))
+        page = node.reader.try_read_page(EntryId(2), EntryId(3))
         assert page is not None
         assert page.lines == b'{"id":2,"message":"two"}\n{"id":3,"message":"three"}\n'
-        assert page.hash == await node.hash_at(EntryId(3)) == node.head.hash
-        assert page.hash != await node.hash_at(EntryId(2))
-        assert await node.first_id_since(0) == 1
-        assert await node.first_id_since(253_402_300_799_999) == 4
+        assert page.hash == await node.reader.hash_at(EntryId(3)) == node.head.hash
+        assert page.hash != await node.reader.hash_at(EntryId(2))
+        assert await node.reader.first_id_since(0) == 1
+        assert await node.reader.first_id_since(253_402_300_799_999) == 4
 
 
 @for_fake_and_real
@@ -173,9 +174,11 @@ async def test_keyed_append_is_stored_once_and_each_retry_waits_for_its_own_w(st
             first = EntryId([1, 2, 5][number])
             last = EntryId(first + len(messages) - 1)
             for is_replayed in (False, True, True):
-                outcome = await node.append(messages, concern=1, timeout_s=None, keys=keys)
+                outcome = await node.append(AppendCommand(messages, concern=1, keys=keys))
                 assert outcome == Stored(first, last, 1, 3, is_replayed)
-            outcome = await node.append(messages, concern="all", timeout_s=0.0, keys=keys)
+            outcome = await node.append(
+                AppendCommand(messages, concern="all", keys=keys), timeout_s=0.0
+            )
             assert outcome == AppendPending(first, last, 3, URLS[:1], is_replayed=True)
         assert (await node.read_point()).committed_id == 7
 
@@ -185,7 +188,7 @@ async def test_reused_key_is_refused_with_the_id_of_its_entry(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         a, b, c = map(encode_message, "abc")
         for messages, keys in [((a,), ("k",)), ((a, b), ("l", "l")), ((a, b), ("m", None))]:
-            await node.append(messages, concern=1, timeout_s=None, keys=keys)
+            await node.append(AppendCommand(messages, concern=1, keys=keys))
         for messages, keys, entry_id in [
             ((b,), ("k",), 1),
             ((a, b), ("k", "k"), 1),
@@ -196,7 +199,7 @@ async def test_reused_key_is_refused_with_the_id_of_its_entry(start, tmp_path):
             ((c, a), ("new", "k"), 1),
             ((a, a), ("m", "k"), 1),
         ]:
-            refused = await node.append(messages, concern=1, timeout_s=None, keys=keys)
+            refused = await node.append(AppendCommand(messages, concern=1, keys=keys))
             assert isinstance(refused, Refused), (messages, keys)
             assert (refused.reason, refused.id) == (RefusalReason.KEY_REUSED, entry_id)
         assert (await node.read_point()).committed_id == 5
@@ -207,7 +210,7 @@ async def test_failed_condition_is_refused_with_the_last_id(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         two = tuple(map(encode_message, "ab"))
         for expect, outcome in [(1, 0), (0, Stored(EntryId(1), EntryId(2), 1, 3)), (0, 2), (3, 2)]:
-            response = await node.append(two, concern=1, timeout_s=None, expect=EntryId(expect))
+            response = await node.append(AppendCommand(two, concern=1, expect=EntryId(expect)))
             if isinstance(response, Refused):
                 assert (response.reason, response.last_id) == (
                     RefusalReason.PRECONDITION_FAILED,
@@ -217,7 +220,7 @@ async def test_failed_condition_is_refused_with_the_last_id(start, tmp_path):
                 assert response == outcome
         for is_replayed in (False, True):  # The key is checked before the condition.
             response = await node.append(
-                two, concern=1, timeout_s=None, keys=("k", "k"), expect=EntryId(2)
+                AppendCommand(two, concern=1, keys=("k", "k"), expect=EntryId(2))
             )
             assert response == Stored(EntryId(3), EntryId(4), 1, 3, is_replayed)
 
@@ -226,7 +229,7 @@ async def test_failed_condition_is_refused_with_the_last_id(start, tmp_path):
 async def test_receipt_lists_the_nodes_that_have_an_entry(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, stop):
         for text in "ab":
-            await node.append((encode_message(text),), concern=1, timeout_s=None)
+            await node.append(AppendCommand((encode_message(text),), concern=1))
         receipt = await node.receipt(EntryId(1), concern=1, timeout_s=0.0)
         assert isinstance(receipt, Receipt)
         assert (receipt.id, receipt.required, receipt.is_met) == (1, 1, True)

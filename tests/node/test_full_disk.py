@@ -7,6 +7,7 @@ import os
 import pytest
 
 from replog.core.effects import RefusalReason, Refused
+from replog.node.pending_requests import AppendCommand
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
 
@@ -86,7 +87,7 @@ async def test_master_refuses_appends_until_it_can_store_its_epoch(
     master = await nodes.master(filesystem=disk)
     async with asyncio.timeout(5.0):
         outcomes = [await master.append("two")]
-        outcomes.append(await master.node.append((b'"two"',), keys=("k",)))
+        outcomes.append(await master.node.append(AppendCommand((b'"two"',), keys=("k",))))
     reasons = [RefusalReason.DISK_FULL, RefusalReason.NOT_READY]
     for outcome, reason in zip(outcomes, reasons, strict=True):
         assert isinstance(outcome, Refused)

@@ -10,6 +10,7 @@ from replog.core.events import AppendRequested, AppendsRequested, ReadRequested,
 from replog.core.types import EntryId
 from replog.node.pending_requests import (
     GROUPED_APPEND_ENTRIES_MAX,
+    AppendCommand,
     NodeFailedError,
     PendingRequests,
 )
@@ -113,9 +114,7 @@ def _ignore_outcome(outcome):
 
 
 def _begin(clients, answered=_ignore_outcome, *, messages=(b'"x"',)):
-    return clients.begin_append(
-        messages, keys=(), expect=None, concern=None, timeout_s=None, on_outcome=answered
-    )
+    return clients.begin_append(AppendCommand(messages), None, answered)
 
 
 async def _submitted(recorder, events):

@@ -75,11 +75,11 @@ async def test_a_stream_that_keeps_up_reads_nothing_from_the_disk(nodes, streame
 async def test_small_page_is_read_on_the_event_loop_unless_its_entries_are_large(nodes):
     master = await nodes.master()
     await master.stored("one", "two", "three")
-    page = master.node.try_read_page(EntryId(1), EntryId(3))
+    page = master.node.reader.try_read_page(EntryId(1), EntryId(3))
     assert page is not None
     assert page.lines.count(b"\n") == 3
     await master.stored(MIB[:-20])
-    assert master.node.try_read_page(EntryId(1), EntryId(4)) is None
+    assert master.node.reader.try_read_page(EntryId(1), EntryId(4)) is None
     assert await master.ids() == [1, 2, 3, 4]
 
 
@@ -92,7 +92,7 @@ async def test_unverified_page_is_not_read_on_the_event_loop(nodes, read):
     master = await nodes.master()
     await master.ready()
     assert len(master.segments()) == 2
-    assert master.node.try_read_page(EntryId(1), EntryId(1)) is None
-    lines = [chunk async for chunk in master.node.entries(EntryId(1), EntryId(1))]
+    assert master.node.reader.try_read_page(EntryId(1), EntryId(1)) is None
+    lines = [chunk async for chunk in master.node.reader.read(EntryId(1), EntryId(1))]
     assert sum(map(len, lines)) > len(MIB)
     assert set(read) == {"replog-reader"}

@@ -47,7 +47,7 @@ def threads():
 def entries(threads):
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "one", "two")
-    return AsyncLogReader(log, threads, stopping=asyncio.Event())
+    return AsyncLogReader(log, threads, stopping=asyncio.Event(), disk_busy_s=lambda: 0.0)
 
 
 def test_two_consecutive_slow_reads_move_later_reads_to_threads(entries, clock):
@@ -76,5 +76,5 @@ def test_hash_at_reads_the_stored_hash_without_rehashing_the_batch(threads, monk
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "one", "two")
     monkeypatch.setattr(log, "end_of_batch", None)
-    entries = AsyncLogReader(log, threads, stopping=asyncio.Event())
+    entries = AsyncLogReader(log, threads, stopping=asyncio.Event(), disk_busy_s=lambda: 0.0)
     assert asyncio.run(entries.hash_at(FIRST)) == log.head.hash

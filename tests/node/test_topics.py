@@ -8,6 +8,7 @@ import pytest
 from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
 from replog.node import topics as module
+from replog.node.pending_requests import AppendCommand
 from replog.storage.format import encode_message
 from replog.storage.topic_index import INDEX_FILE_NAME, Topic, TopicIndex, TopicsNotReadyError
 from tests.support.nodes import until
@@ -16,11 +17,13 @@ from tests.support.waiting import DEADLINE_S
 
 async def append(node, topic, *, expect=None, timeout_s=None):
     outcome = node.node.append(
-        (encode_message("x"),),
-        concern=1,
+        AppendCommand(
+            (encode_message("x"),),
+            concern=1,
+            expect=None if expect is None else EntryId(expect),
+            topics=(topic,),
+        ),
         timeout_s=timeout_s,
-        expect=None if expect is None else EntryId(expect),
-        topics=(topic,),
     )
     return await asyncio.wait_for(outcome, DEADLINE_S)
 

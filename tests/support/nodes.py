@@ -17,6 +17,7 @@ from replog.core.effects import AppendOutcome, AppendPending, Stored
 from replog.core.types import EntryId
 from replog.core.write_concern import WriteConcern
 from replog.node.node import Node, start_node
+from replog.node.pending_requests import AppendCommand
 from replog.storage.files import Filesystem
 from replog.storage.format import encode_message
 from replog.testing import free_ports
@@ -62,7 +63,7 @@ class RunningNode:
         self, *texts: str, w: WriteConcern | None = None, timeout_s: float | None = None
     ) -> AppendOutcome:
         messages = tuple(map(encode_message, texts))
-        return await self.node.append(messages, concern=w, timeout_s=timeout_s)
+        return await self.node.append(AppendCommand(messages, concern=w), timeout_s=timeout_s)
 
     async def stored(self, *texts: str, w: WriteConcern | None = None) -> Stored:
         outcome = await asyncio.wait_for(self.append(*texts, w=w), DEADLINE_S)
@@ -72,16 +73,18 @@ class RunningNode:
     async def stored_on_some(self, text: str, *, nodes: int) -> AppendPending:
         """Store an entry on only `nodes` nodes, and return the outcome of an immediate retry."""
         message, keys = (encode_message(text),), (text,)
-        first = self.node.append(message, concern=nodes, timeout_s=None, keys=keys)
+        first = self.node.append(AppendCommand(message, concern=nodes, keys=keys))
         assert isinstance(await asyncio.wait_for(first, DEADLINE_S), Stored)
-        outcome = await self.node.append(message, concern="all", timeout_s=0, keys=keys)
+        outcome = await self.node.append(
+            AppendCommand(message, concern="all", keys=keys), timeout_s=0
+        )
         assert isinstance(outcome, AppendPending), outcome
         return outcome
 
     async def read(self) -> bytes:
         """Return the lines of all entries that are currently visible to readers."""
         point = await asyncio.wait_for(self.node.read_point(), DEADLINE_S)
-        chunks = [chunk async for chunk in self.node.entries(EntryId(1), point.committed_id)]
+        chunks = [chunk async for chunk in self.node.reader.read(EntryId(1), point.committed_id)]
         return b"".join(chunks)
 
     async def ids(self) -> list[int]:

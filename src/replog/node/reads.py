@@ -19,6 +19,9 @@ SMALL_PAGE_ENTRIES: Final = 1000
 SLOW_READ_THRESHOLD_S: Final = 0.005
 CONSECUTIVE_SLOW_READS_MAX: Final = 2
 SLOW_DISK_COOLDOWN_S: Final = 1.0
+DISK_RESPONSIVE_THRESHOLD_S: Final = 0.1
+"""While a disk job runs for longer than this, reads use threads. A network filesystem revalidates a
+file every 3 s or less often, so a hang is usually detected before a read would block on it."""
 
 _Result = TypeVar("_Result")
 
@@ -62,7 +65,16 @@ class AsyncLogReader:
     over for a while, so a cold disk blocks the loop at most twice a second.
     """
 
-    def __init__(self, log: Log, threads: Executor, *, stopping: asyncio.Event) -> None:
+    def __init__(
+        self,
+        log: Log,
+        threads: Executor,
+        *,
+        stopping: asyncio.Event,
+        disk_busy_s: Callable[[], float],
+    ) -> None:
+        """`disk_busy_s` returns how long the current disk job has been running."""
+        self._disk_busy_s = disk_busy_s
         self._disk_log = log
         self._threads = threads
         self._stopping = stopping
@@ -73,6 +85,8 @@ class AsyncLogReader:
         """Read a small page on the event loop, or return None if the caller must use `read`."""
         started = time.monotonic()
         if last - first >= SMALL_PAGE_ENTRIES or started < self._slow_until:
+            return None
+        if self._disk_busy_s() >= DISK_RESPONSIVE_THRESHOLD_S:
             return None
         page = self._disk_log.reader(first, last).try_read_page()
         self._record_read_time(started, time.monotonic())

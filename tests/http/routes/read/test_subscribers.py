@@ -98,7 +98,7 @@ def test_later_groups_get_up_to_100_entries_that_became_visible_during_the_round
     async def scenario(node, subscribers):
         count, writes = 3 * WAKE_GROUP_SIZE, []
         node.lines, node.in_memory_entries = _lines((1 + extra) * "a"), 1000
-        node.try_read_page = Mock(wraps=node.try_read_page)
+        node.reader.try_read_page = Mock(wraps=node.reader.try_read_page)
 
         def send_nowait(body):
             writes.append(body.count(b"\n"))
@@ -111,7 +111,7 @@ def test_later_groups_get_up_to_100_entries_that_became_visible_during_the_round
         node.commit_watcher.make_visible(FIRST)
         await until(lambda: sum(writes) == (1 + extra) * count, "all streams have all entries")
         assert writes[::WAKE_GROUP_SIZE] == entries_per_group
-        assert node.try_read_page.call_count == reads
+        assert node.reader.try_read_page.call_count == reads
         node.stopping.set()
         assert not any(await asyncio.gather(*tasks))
 
@@ -143,7 +143,7 @@ def test_only_the_first_group_is_woken_to_read_entries_with_metadata(monkeypatch
 def test_failed_page_read_is_reported_by_the_task_of_each_stream():
     async def scenario(node, subscribers):
         node.lines = _lines("a")
-        node.try_read_page = Mock(side_effect=RuntimeError)
+        node.reader.try_read_page = Mock(side_effect=RuntimeError)
         tasks = _wait_with_streams(subscribers, 2, Mock())
         node.commit_watcher.make_visible(FIRST)
         errors = await asyncio.gather(*tasks, return_exceptions=True)

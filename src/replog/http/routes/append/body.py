@@ -14,8 +14,6 @@ from typing import Annotated
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from replog.core.topics import AppendCondition
-from replog.core.write_concern import WriteConcern
 from replog.http.api_schema import Schema, nullable_schema, schema_reference
 from replog.http.json_body import (
     LONE_SURROGATE_MESSAGE,
@@ -48,6 +46,7 @@ from replog.http.routes.append.readers import (
     read_batch_fast,
     read_batch_strict,
 )
+from replog.node.pending_requests import AppendCommand
 from replog.node.status import field_doc
 from replog.storage.format import encode_message, encode_messages
 
@@ -60,26 +59,16 @@ SIMPLE_BODY_PATTERN = re.compile(
 """Matches the most common body: one ASCII message without escapes, which needs no re-encoding."""
 
 
-class AppendRequest(msgspec.Struct, frozen=True, gc=False):
-    """A validated append.
+class AppendRequest(AppendCommand, frozen=True, gc=False):
+    """A validated append, with the options that decide how the client is answered.
 
     Attributes:
-        messages: The messages as encoded JSON strings, including the quotes.
-        concern: The write concern, or None for the node's default.
         timeout_s: 0 responds as soon as the master has stored the append. None waits forever.
-        keys, expect, topics: See `replog.core.events.AppendRequested`.
         is_batch: The request was a batch, even of one entry, and gets a batch response.
-        author: The name of the token that authenticated the request.
     """
 
-    messages: tuple[bytes, ...]
-    concern: WriteConcern | None
-    timeout_s: float | None
-    keys: tuple[str | None, ...] = ()
-    expect: AppendCondition | None = None
+    timeout_s: float | None = None
     is_batch: bool = False
-    topics: tuple[str | None, ...] = ()
-    author: str | None = None
 
 
 _MESSAGE_FIELD_DOC = field_doc(
@@ -182,8 +171,9 @@ def single_append_request(message: bytes, options: AppendRequestOptions) -> Appe
     """Return the request that appends a single encoded message."""
     keys = () if options.key is None else (options.key,)
     topics = () if options.topic is None else (options.topic,)
-    arguments = options.concern, options.timeout_s, keys, options.expect
-    return AppendRequest((message,), *arguments, topics=topics)
+    return AppendRequest(
+        (message,), options.concern, keys, options.expect, topics, timeout_s=options.timeout_s
+    )
 
 
 # --- one message ---------------------------------------------------------------------------
@@ -279,11 +269,11 @@ def _parse_batch(
     return AppendRequest(
         messages,
         options.concern,
-        options.timeout_s,
         keys,
         options.expect,
+        topics,
+        timeout_s=options.timeout_s,
         is_batch=True,
-        topics=topics,
     )
 
 
