@@ -114,7 +114,7 @@ MAY_READ_WALL_CLOCK = {
     "replog.notary.verify": "reads no clock: it only formats the time of a signature",
     "replog.observability": "the timestamps of log lines",
     "replog.lesson.cluster_control": "the time of an action on a node, to match the nodes' logs",
-    "replog.cli.commands.status": "the time in the header of the screen",
+    "replog.cli.commands.top": "the time in the header of the screen",
 }
 
 

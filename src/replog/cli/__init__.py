@@ -6,6 +6,12 @@ commands         one module for each command, or for a few related ones
 run              runs one node or a local cluster
 output           common options, tables and exit codes
 node_client      the Python client, wrapped for commands
+node_health      fetches a node's health, and names its states
+status_table     the table of nodes behind `replog status` and `replog top`
+consumer_table   the table of consumers
+wait_notices     explains which nodes a waiting append still needs
+appending        the parts of `replog append`
+diagnostics      the checks behind `replog doctor`
 webhook          delivers entries as Standard Webhooks
 single_write     sends each webhook request with one write
 directory_check  the offline check of data directories behind `replog verify`

@@ -17,15 +17,13 @@ import pytest
 from replog.cli.commands.serve import parse_delays
 from replog.cli.output import DEFAULT_DATA_DIR, CommandError
 from replog.cli.run import supervisor
+from replog.cli.run.cluster_plan import PlannedNode, plan_nodes
+from replog.cli.run.data_directories import fail_if_running, remove_data
 from replog.cli.run.supervisor import (
-    PlannedNode,
     bind_node_ports,
-    fail_if_running,
     node_environment,
     parse_log_record,
-    plan_nodes,
     reasons_not_ready,
-    remove_data,
     send_signal,
     stop_processes,
 )

@@ -1,0 +1,6 @@
+"""The checks behind `replog doctor`.
+
+probing         finds the nodes of a cluster and queries them
+diagnosis       finds the problems in their reports, and gives advice
+log_comparison  finds the first entry at which two logs differ
+"""

@@ -1,0 +1,72 @@
+"""The name, port, directory and options of each node that `replog up` starts."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from replog.cli.output import (
+    program_name,
+)
+from replog.http.local_client import HOST
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedNode:
+    """The plan for starting one node. `arguments` are the options of `replog serve`.
+
+    Attributes:
+        name: the name of its directory. The node `master` need not be the current master, so
+            messages use URLs.
+        log_level: kept out of `arguments`, so that a node restarted by hand logs its start.
+    """
+
+    name: str
+    port: int
+    data_dir: str
+    arguments: tuple[str, ...]
+    log_level: str = "warning"
+
+    @property
+    def role(self) -> str:
+        return self.name.partition("-")[0]
+
+    @property
+    def url(self) -> str:
+        return f"http://{HOST}:{self.port}"
+
+    def shell_command(self) -> str:
+        return shlex.join([program_name(), "serve", *self.arguments])
+
+
+def plan_nodes(
+    *,
+    secondaries: int,
+    port: int,
+    data_dir: str,
+    delays: Mapping[int, float],
+    log_level: str,
+    failover: str = "off",
+) -> list[PlannedNode]:
+    """Return the nodes in start order: the secondaries, then the initial master."""
+
+    def node(name: str, offset: int, *extra_arguments: str) -> PlannedNode:
+        directory = os.path.join(data_dir, name)
+        role = name.partition("-")[0]
+        arguments = ["--role", role, "--port", str(port + offset), "--data-dir", directory]
+        return PlannedNode(
+            name, port + offset, directory, (*arguments, *extra_arguments), log_level
+        )
+
+    numbers = range(1, secondaries + 1)
+    nodes = [
+        node(f"secondary-{n}", n, *(["--delay", str(delays[n])] if n in delays else []))
+        for n in numbers
+    ]
+    secondary_flags = [
+        word for n in numbers for word in ("--secondary", f"http://{HOST}:{port + n}")
+    ]
+    failover_flags = [] if failover == "off" else ["--failover", failover]
+    return [*nodes, node("master", 0, *secondary_flags, *failover_flags)]
