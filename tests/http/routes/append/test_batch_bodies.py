@@ -271,7 +271,7 @@ def test_accepted_batch_grows_less_in_the_log_than_the_limits_assume(entries, *,
     in_log = _largest_in_log(parse(body))
     assert in_log <= len(body) + len(entries) * ENTRY_LOG_OVERHEAD_BYTES + BODY_SLACK_BYTES
     of_batch = parse(json.dumps([{"message": e["message"]} for e in entries]).encode())
-    longest = AppendRequest(of_batch.messages, None, None, ("\0" * KEY_BYTES_MAX,))
+    longest = AppendRequest(of_batch.messages, keys=("\0" * KEY_BYTES_MAX,))
     assert (
         _largest_in_log(longest) <= len(body) + len(entries) * ENTRY_LOG_OVERHEAD_BYTES + 64 * 1024
     )

@@ -35,7 +35,7 @@ def test_a_message_comes_back_as_it_was_sent(text, *, is_ascii):
     request = parse(body)
     assert json.loads(request.messages[0]) == text
     assert b"\n" not in request.messages[0]
-    assert request == AppendRequest((request.messages[0],), None, None)
+    assert request == AppendRequest((request.messages[0],))
 
 
 @each("name", [name for name in APPEND_FIELDS if name != "message"])

@@ -285,7 +285,7 @@ def test_small_body_arriving_after_its_head_uses_the_fast_path(master):
 @each("disconnects", [False, True])
 async def test_finished_append_releases_its_message(disconnects):
     node = FakeNode()
-    request = AppendRequest((HELLO,), None, None)
+    request = AppendRequest((HELLO,))
     before = sys.getrefcount(request)
     finished = asyncio.Event()
     route = AppendRoute(node, Limits(), None, Forwarder(node, PeerClient(), Limits()), Access())
