@@ -6,5 +6,4 @@ batcher        group commit
 acks           waits for the write concern
 deduplication  the window of recent idempotency keys
 refusals       the messages for refused appends
-leader_view    what these modules read from the leader
 """

@@ -8,7 +8,6 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterator
 
-from replog.core.append.leader_view import LeaderView
 from replog.core.append.request import Append
 from replog.core.effects import (
     AnswerAppend,
@@ -20,6 +19,7 @@ from replog.core.effects import (
 from replog.core.events import (
     RequestId,
 )
+from replog.core.leader_view import LeaderView
 from replog.core.replication import Replicator
 from replog.core.state import RaftState
 from replog.core.types import EntryId, Tick

@@ -1,4 +1,4 @@
-"""The interface through which the append modules read the leader's state."""
+"""The interfaces between `Leader` and its collaborators, which cannot import it."""
 
 from __future__ import annotations
 
