@@ -17,6 +17,7 @@ from replog.core.effects import (
     LogMessage,
     Send,
     SendBatches,
+    VerifySentBatches,
 )
 from replog.core.events import BatchesSent, HeadsFound, LinkId, PeerIndex, Written
 from replog.core.failure_detector import HEARTBEAT_INTERVAL, PeerHealth
@@ -137,6 +138,27 @@ class Replicator:
         del self._peers_by_link[link]
         peer.end_link()
         peer.health.record_link_loss()
+
+    def handle_refusal(self, peer: Peer, refusal: Refusal, out: list[Effect]) -> None:
+        """Close a link that the follower refused, and keep the reason for the health report.
+
+        If the follower rejected the bytes that it was sent, this leader verifies its own copy.
+        Otherwise it would send the same corrupt bytes on every new link.
+        """
+        assert peer.link is not None, f"{peer.url} sent {refusal} without a link"
+        if refusal.kind is RefusalKind.BAD_BYTES:
+            text = (
+                f"{peer.url} rejected the batches that it was sent: {refusal.detail}; this "
+                "master is verifying its own copy"
+            )
+            out += [LogMessage(LogLevel.ERROR, text), VerifySentBatches(peer.link)]
+            self.close_link(peer, refusal.detail, out)
+            return
+        if refusal.kind is RefusalKind.DIVERGED and peer.report and peer.report.damage:
+            peer.diverged_at = peer.report.divergence_point(peer.report.head.last_id)
+        is_diverged = refusal.kind in {RefusalKind.DIVERGED, RefusalKind.OTHER_LOG}
+        refusal_state = LinkState.DIVERGED if is_diverged else LinkState.REFUSED
+        self.refuse_link(peer, refusal, out, refusal_state=refusal_state)
 
     def close_link(self, peer: Peer, reason: str, out: list[Effect]) -> None:
         """Close the peer's link. The next one starts with a new handshake."""
