@@ -14,9 +14,11 @@ from dataclasses import dataclass, field
 import httpx2
 
 from replog.client import Entry
+from replog.client.pagination import IDLE_HEARTBEATS_MAX
 from replog.http.problems import PROBLEMS, ProblemDetails
 
 URLS = ("http://a", "http://b", "http://c")
+IDLE_HEARTBEATS = IDLE_HEARTBEATS_MAX * [b"\n"]
 Fault = Callable[["FakeCluster", httpx2.Request], httpx2.Response]
 
 
@@ -49,6 +51,10 @@ def problem(name, **members):
     body = error.body()
     headers = [(key.decode(), value.decode()) for key, value in error.all_headers(body)]
     return httpx2.Response(error.status, headers=headers, content=body)
+
+
+def perform(cluster, request):
+    return cluster.perform(request)
 
 
 def refuse(cluster, request):
@@ -92,6 +98,10 @@ def messages(count):
 
 def line(id):
     return b'{"id":%d,"message":"m%d"}\n' % (id, id)
+
+
+def streams(harness):
+    return [request for request in harness.cluster.request_lines() if "stream" in request]
 
 
 @dataclass(slots=True)

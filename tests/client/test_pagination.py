@@ -4,25 +4,22 @@ import httpx2
 import pytest
 
 from replog.client import Entry, OtherLogError, UnreachableError
-from replog.client.pagination import IDLE_HEARTBEATS_MAX
 from tests.client.both_clients import follow
 from tests.client.fake_cluster import (
+    IDLE_HEARTBEATS,
     URLS,
     entries,
     line,
     messages,
+    perform,
     problem,
     refuse,
     respond_with,
     stream,
+    streams,
 )
 
 A, B, C = URLS
-IDLE_HEARTBEATS = IDLE_HEARTBEATS_MAX * [b"\n"]
-
-
-def streams(harness):
-    return [request for request in harness.cluster.request_lines() if "stream" in request]
 
 
 def test_follow_fails_over_and_yields_each_entry_once(harness):
@@ -80,10 +77,6 @@ def test_follow_keeps_its_start_position_across_failovers(harness):
         "GET b/logs/stream?from=3",
         "GET c/logs/stream?from=3",
     }
-
-
-def perform(cluster, request):
-    return cluster.perform(request)
 
 
 def test_follow_from_now_starts_after_the_last_entry_of_the_master(harness):
