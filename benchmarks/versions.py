@@ -1,6 +1,7 @@
 """`python -m benchmarks.versions CHECKOUT` compares this version with another one.
 
-`--failover` compares elected masters with a fixed master, at w=majority. `--tokens` compares a
+`--failover-both` enables failover in both versions, at w=majority. The other variants change this
+version only: `--failover` compares elected masters with a fixed master, `--tokens` compares a
 cluster that requires tokens with an open one, and `--tls` compares HTTPS with HTTP.
 
 Both clusters keep running, each from its own sources, and are loaded alternately for half a second,
@@ -30,6 +31,7 @@ from msgspec import structs
 from benchmarks.appends import MESSAGE
 from benchmarks.load import HttpExchange, closed_loop
 from benchmarks.report import table
+from replog import Client, NodeStatus
 from replog.tokens import add_token
 from tests.support.certificates import Authority, EncryptedCluster
 from tests.support.connection import append_request
@@ -65,6 +67,15 @@ class RunningCluster(msgspec.Struct, frozen=True):
     processes: list[int]
     token: str = ""
     ca: str = ""
+
+    def status(self) -> NodeStatus:
+        """Return the status of the node that receives the load."""
+        url = f"{'https' if self.ca else 'http'}://127.0.0.1:{self.port}"
+        with (
+            patch.dict(os.environ, {"SSL_CERT_FILE": self.ca} if self.ca else {}),
+            Client(url, token=self.token or None) as client,
+        ):
+            return client.status().nodes[0]
 
     def cpu_s(self) -> float:
         """Return the CPU time of all threads of all nodes so far.
@@ -178,6 +189,12 @@ def compare(
             for version in order
         }
         results.append((turns[other.port], turns[this.port]))
+    for version in (other, this):
+        if version.status().role != "master":
+            raise SystemExit(
+                f"the cluster from {version.sources} elected another master, so its appends were "
+                "forwarded: run this again on an idle machine"
+            )
     return results
 
 
@@ -210,14 +227,20 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument(
         "--failover", action="store_true", help="enable failover in this version only"
     )
+    parser.add_argument(
+        "--failover-both", action="store_true", help="enable failover in both versions"
+    )
     parser.add_argument("--tokens", action="store_true", help="require tokens in this version only")
     parser.add_argument("--tls", action="store_true", help="use TLS in this version only")
     flags = parser.parse_args(arguments)
     majority = ("--write-concern", "majority")
+    failover = (*majority, "--failover", "new")
     variants = {
+        "with failover in both versions, w=majority": (
+            flags.failover_both, failover, lambda: start_cluster(THIS_CHECKOUT, *failover),
+        ),
         "with failover in this version only, w=majority": (
-            flags.failover, majority,
-            lambda: start_cluster(THIS_CHECKOUT, *majority, "--failover", "new"),
+            flags.failover, majority, lambda: start_cluster(THIS_CHECKOUT, *failover),
         ),
         "with tokens in this version only, w=all": (flags.tokens, (), start_with_tokens),
         "with TLS in this version only, w=all": (flags.tls, (), start_with_tls),
