@@ -1,21 +1,23 @@
 """The HTTP server and the API of a node.
 
-app            the ASGI application and its routing; start here
-routes         one module for each resource
-server         the HTTP/1.1 server
-auth           checks a request's token against its route
-forwarding     forwards requests from a secondary to the master
-peer_client    the HTTP client for requests to other nodes
-local_client   a minimal client for nodes on this machine
-readiness      whether a new local cluster can fail over
-limits         admission limits and deadlines (backpressure)
-body           reads a request body
-json_body      strict JSON parsing
-responses      sends responses
-problems       error responses (RFC 9457)
-problem_types  the table of error types
-api_schema     parameter definitions, shared with the OpenAPI document
-cursors        cursors such as `43-1f3a9c2b`, which name an entry and its log
+app             the ASGI application and its routing; start here
+routes          one module for each resource
+server          the HTTP/1.1 server
+auth            checks a request's token against its route
+forwarding      forwards requests from a secondary to the master
+peer_client     the HTTP client for requests to other nodes
+local_client    a minimal client for nodes on this machine
+readiness       whether a new local cluster can fail over
+limits          admission limits and deadlines (backpressure)
+body            receives a request body
+media_types     the format that a request declares for its body
+json_body       the rules of strict JSON
+append_request  a validated append
+responses       sends responses
+problems        error responses (RFC 9457)
+problem_types   the table of error types
+api_schema      parameter definitions, shared with the OpenAPI document
+cursors         cursors such as `43-1f3a9c2b`, which name an entry and its log
 
 The directory `console` holds the web console's HTML, CSS and JavaScript.
 """

@@ -15,7 +15,7 @@ from typing import Final
 from starlette.types import Receive
 
 from replog.core.text import BYTE_ORDER_MARK
-from replog.http.json_body import require_json
+from replog.http.media_types import require_json
 from replog.http.problems import HttpError, http_error
 
 log = logging.getLogger("replog.http")

@@ -27,12 +27,12 @@ from starlette.types import Scope
 
 from replog.core.append.deduplication import KEY_WINDOW_ENTRIES
 from replog.http.api_schema import Parameter
+from replog.http.append_request import AppendRequest, expand_batch_key
 from replog.http.auth import AUTHOR_HEADER, CALLER_HEADER, FORWARDED_HEADER
 from replog.http.limits import Limits, WaitingAppends
 from replog.http.peer_client import NoConnectionError, NoResponseError, PeerClient
 from replog.http.problems import HttpError, http_error, unknown_outcome_problem
 from replog.http.responses import LOGS_PATH, CompleteResponse, problem_response, to_fastapi_response
-from replog.http.routes.append.body import AppendRequest, expand_batch_key
 from replog.http.routes.append.options import KEY_HEADER
 from replog.node.node import Node
 from replog.node.status import Role

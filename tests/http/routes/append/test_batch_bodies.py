@@ -8,11 +8,12 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from replog.core.types import GENESIS, EntryId, Epoch, Head
-from replog.http.json_body import BodyKind
+from replog.http.append_request import AppendRequest
 from replog.http.limits import BODY_SLACK_BYTES, ENTRY_LOG_OVERHEAD_BYTES, Limits
+from replog.http.media_types import BodyKind
 from replog.http.problems import HttpError
-from replog.http.routes.append import readers as append_readers
-from replog.http.routes.append.body import AppendRequest, parse_append
+from replog.http.routes.append import decoding
+from replog.http.routes.append.request import parse_append
 from replog.storage.batches import encode_batch
 from replog.storage.format import KEY_BYTES_MAX, NUMBER_MAX
 from tests.http.each import each
@@ -217,7 +218,7 @@ def test_oversized_array_is_refused_before_entries_are_built(monkeypatch):
     def fail(body):
         raise AssertionError(f"{len(body)} bytes were read at once")
 
-    monkeypatch.setattr(append_readers, "_decode_array", fail)
+    monkeypatch.setattr(decoding, "_decode_array", fail)
     problem = refused(b"[" + b",".join([b'{"message":""}'] * 1000) + b"]").problem
     assert (problem.kind.name, problem.extensions) == ("too-large", {"limit": 5})
 

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 from replog.core.effects import InDoubtReason, RefusalReason, Refused
 from replog.core.types import EntryId
+from replog.http.append_request import AppendRequest
 from replog.http.auth import Access
 from replog.http.forwarding import Forwarder
 from replog.http.limits import Limits
 from replog.http.peer_client import PeerClient
 from replog.http.problems import PROBLEMS
-from replog.http.routes.append.body import AppendRequest
 from replog.http.routes.append.route import AppendInProgress, AppendRoute
 from replog.node.pending_requests import NodeFailedError
 from replog.storage.format import encode_message, entry_line

@@ -5,10 +5,10 @@ from urllib.parse import quote
 
 import pytest
 
-from replog.http.json_body import BodyKind
 from replog.http.limits import Limits
+from replog.http.media_types import BodyKind
 from replog.http.problems import HttpError
-from replog.http.routes.append.body import parse_append
+from replog.http.routes.append.request import parse_append
 from replog.http.routes.append.route import _authorize_append
 from replog.http.routes.read import stream as follow
 from replog.node import topics as node_topics

@@ -1,8 +1,11 @@
 """The routes that append entries and report their replication.
 
-route    `POST /logs`; start here
-body     turns a request body into an `AppendRequest`
-readers  the fast and the strict parser for JSON bodies
-options  the write concern, timeout, idempotency key, condition and topic
-acks     `GET /logs/{id}/acks`
+route       `POST /logs`, which submits an append and responds; start here
+request     parses an append: it decodes the body, then validates the result
+decoding    turns a body into fields, with a fast and a strict JSON reader
+scanner     reads a JSON object field by field, for the strict reader
+validation  checks the fields, and builds an `AppendRequest`
+options     the write concern, timeout, idempotency key, condition and topic
+schemas     describes the body in the OpenAPI document
+acks        `GET /logs/{id}/acks`
 """

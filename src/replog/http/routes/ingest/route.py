@@ -32,6 +32,7 @@ from replog.http.api_schema import (
     describe_responses,
     enum_parameter,
 )
+from replog.http.append_request import AppendRequest, expand_batch_key
 from replog.http.auth import Access, missing_role_error
 from replog.http.body import ClientDisconnectedError, read_body
 from replog.http.forwarding import can_forward, problem_name
@@ -45,7 +46,6 @@ from replog.http.responses import (
     problem_response,
     send_response,
 )
-from replog.http.routes.append.body import AppendRequest, expand_batch_key
 from replog.http.routes.append.options import TOPIC_PARAMETER
 from replog.http.routes.append.route import AppendInProgress, AppendRoute, ResponseCallback
 from replog.http.routes.ingest.body import (

@@ -1,0 +1,22 @@
+"""A validated append, which a route submits to its own node or forwards to the master."""
+
+from __future__ import annotations
+
+from replog.node.pending_requests import AppendCommand
+
+
+class AppendRequest(AppendCommand, frozen=True, gc=False):
+    """A validated append, with the options that decide how the client is answered.
+
+    Attributes:
+        timeout_s: 0 responds as soon as the master has stored the append. None waits forever.
+        is_batch: The request was a batch, even of one entry, and gets a batch response.
+    """
+
+    timeout_s: float | None = None
+    is_batch: bool = False
+
+
+def expand_batch_key(key: str, count: int) -> tuple[str | None, ...]:
+    """Return the `AppendRequested.keys` for one key that covers a batch of `count` messages."""
+    return (key,) if count == 1 else (key, *[None] * (count - 2), key)
