@@ -37,7 +37,7 @@ def state_path(directory: str) -> str:
 
 
 class DataDirectory:
-    """An open data directory. After `open_directory`, only `DiskWorker` changes it.
+    """An open data directory. After `open_directory`, only `DiskJobs` changes it.
 
     Attributes:
         state: the contents of node.json. It is replaced atomically, so any thread may read it.
