@@ -12,7 +12,7 @@ from collections import Counter
 from pathlib import Path
 
 from reliability.harness import Counts, Harness
-from tests.core.test_raft_histories import check_history
+from tests.core.harness.raft_histories import check_history
 from tests.simulator.history import run_mixed
 from tests.simulator.raft_storage import StoredWorld
 

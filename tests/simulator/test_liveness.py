@@ -16,8 +16,8 @@ from replog.core.messages import VoteResponse
 from replog.core.raft import RaftRole
 from replog.core.types import TICK_S, ticks
 from tests.core.harness.raft_node import Node
+from tests.core.harness.raft_scenarios import bootstrap, voters
 from tests.core.harness.raft_world import DiskFault, RaftWorld
-from tests.core.test_raft import bootstrap, voters
 
 
 def cluster(seed: int, nodes: int = 3) -> RaftWorld:

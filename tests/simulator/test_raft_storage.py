@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.core.test_raft import bootstrap, lose_tails, with_unreplicated_tail
-from tests.core.test_raft_histories import check_history
+from tests.core.harness.raft_histories import check_history
+from tests.core.harness.raft_scenarios import bootstrap, lose_tails, with_unreplicated_tail
 from tests.simulator.raft_storage import StoredWorld
 
 

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from replog.core.append.request import Append
 from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.topics import TopicLastIdCache
+from tests.core.harness.raft_histories import check_history
 from tests.core.harness.raft_world import RaftWorld
-from tests.core.test_raft_histories import check_history
 from tests.simulator import actions
 from tests.simulator.history import run
 from tests.simulator.keyed_appends import draw_write_options
