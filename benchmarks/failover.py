@@ -69,18 +69,6 @@ class Appender(Thread):
                     self.stop.wait(0.02)
 
 
-def find_master(cluster: ProcessCluster) -> Node | None:
-    """Return the node that accepts appends, or None."""
-    for node in cluster.node.values():
-        try:
-            health = call("GET", f"{node.url}/health", timeout_s=2).json()
-        except httpx2.TransportError:
-            continue
-        if health["role"] == "master" and health["status"] == "ok":
-            return node
-    return None
-
-
 def fail_master(
     cluster: ProcessCluster,
     clients: list[Appender],
@@ -88,9 +76,7 @@ def fail_master(
     proxies: Mapping[str, list[Proxy]],
 ) -> float:
     """Make the master fail, wait until the others resume, and return the longest pause."""
-    wait_until(lambda: find_master(cluster) is not None, "there is a master")
-    master = find_master(cluster)
-    assert master is not None, "the master has just responded"
+    master = cluster.node[cluster.current_master()]
     others = [client for client in clients if client.url != master.url]
     wait_for_appends(others)  # including the node that failed last time
     for client in others:
@@ -158,7 +144,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         proxies = route(cluster, network) if options.failure == PARTITION else {}
         cluster.start_all().wait_voting()
         clients = [Appender(f"c{number}", url, stop) for number, url in enumerate(cluster.urls)]
-        wait_until(lambda: find_master(cluster) is not None, "there is a master")
+        cluster.current_master()
         for client in clients:
             client.start()
         pauses = sorted(

@@ -105,10 +105,6 @@ def _health(cluster: ProcessCluster, node: str) -> dict[str, object]:
     return health
 
 
-def _master_of(cluster: ProcessCluster) -> str:
-    return next(node for node in cluster.nodes if _health(cluster, node)["role"] == "master")
-
-
 def outage_of_a_minute(cluster: ProcessCluster, stack: ExitStack) -> Counts:
     """Drop all packets between nodes for a minute, then kill the master as they resume."""
     hosts = stack.enter_context(Hosts(cluster))
@@ -116,7 +112,7 @@ def outage_of_a_minute(cluster: ProcessCluster, stack: ExitStack) -> Counts:
     cluster.start_all().wait_voting()
     with appending(cluster) as appender:
         appender.wait_for_progress("before")
-        master = _master_of(cluster)
+        master = cluster.current_master()
         hosts.partition(*cluster.nodes)
         time.sleep(OUTAGE_S)
         cluster.kill(master)

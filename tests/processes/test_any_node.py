@@ -55,23 +55,13 @@ class Appender(threading.Thread):
         assert self.failure is None, self.failure
 
 
-def master_of(cluster: ProcessCluster) -> str:
-    """Return the name of the node that is the master now."""
-    for node in cluster.nodes:
-        if cluster.node[node].is_running:
-            health = call("GET", f"{cluster.url(node)}/health").json()
-            if health["role"] == "master" and health["status"] == "ok":
-                return node
-    raise AssertionError("there is no master")
-
-
 @pytest.mark.slow
 def test_appends_through_any_single_url_survive_failover_and_are_stored_once(
     tmp_path: Path,
 ) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all().wait_voting()
-        old_master = master_of(cluster)
+        old_master = cluster.current_master()
         appenders = [Appender(node, cluster.url(node)) for node in cluster.nodes]
         for appender in appenders:
             appender.start()
@@ -108,7 +98,7 @@ def test_appends_through_any_single_url_survive_failover_and_are_stored_once(
             "an entry was lost or duplicated"
         )
         assert all(acknowledged[entry.message] == entry.id for entry in entries)
-        new_master = master_of(cluster)  # stop it last, or an election would add a batch
+        new_master = cluster.current_master()  # stop it last, or an election would add a batch
         for node in sorted(cluster.nodes, key=new_master.__eq__):
             cluster.stop(node)
         verify(cluster)

@@ -29,9 +29,13 @@ def cluster(tmp_path_factory):
     options = ["--tokens", str(directory / "tokens")]
     secondaries = {S1: options, S2: options}
     with ProcessCluster(
-        directory, failover=True, master_options=options, secondary_options=secondaries
+        directory,
+        failover=True,
+        master_options=options,
+        secondary_options=secondaries,
+        token=tokens["admin"],
     ) as started:
-        started.start_all()
+        started.start_all().wait_voting()
         started.tokens = tokens
         yield started
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from datetime import datetime, timedelta
-from functools import partial
 from pathlib import Path
 
 import httpx2
@@ -15,7 +14,7 @@ from replog import Client, NotAllowedError
 from replog.storage.batches import GENESIS_BOUNDARY, BatchWalker
 from replog.tokens import add_token
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, replog
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import DEADLINE_S
 
 ROLES = {
     "n": "node",
@@ -35,6 +34,7 @@ class AuditedCluster:
             failover=True,
             master_options=options,
             secondary_options=dict.fromkeys((S1, S2), options),
+            token=self.tokens["n"],
         )
 
     def request(
@@ -44,9 +44,6 @@ class AuditedCluster:
         method = "GET" if body is None else "POST"
         url = f"{self.cluster.urls[node]}{path}"
         return httpx2.request(method, url, json=body, headers=all_headers, timeout=DEADLINE_S)
-
-    def is_voting(self, node: int) -> bool:
-        return bool(self.request(node, "n", "/health").json()["voting"])
 
     def append(self, node: int, name: str, body: object, query: str = "", **headers: str) -> int:
         response = self.request(node, name, f"/logs{query}", body, **headers)
@@ -65,9 +62,7 @@ class AuditedCluster:
 def audited(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AuditedCluster]:
     audited = AuditedCluster(tmp_path_factory.mktemp("audited"))
     with audited.cluster:
-        audited.cluster.start_all()
-        for node in range(3):
-            wait_until(partial(audited.is_voting, node), f"node {node} votes")
+        audited.cluster.start_all().wait_voting()
         yield audited
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from replog.client import Client
 from tests.project.source import ROOT
-from tests.support.cluster import MASTER, ProcessCluster, clean_environment
+from tests.support.cluster import ProcessCluster, clean_environment
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
 
@@ -76,10 +76,11 @@ def test_each_program_appends_once_survives_a_failover_and_resumes(
     tmp_path: Path,
 ) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
-        save(tmp_path, cluster.start_all().urls)
+        cluster.start_all().wait_voting()
+        save(tmp_path, cluster.urls)
         with Client(cluster.urls) as client, running(tmp_path, "first") as outputs:
             wait_for_cursors(tmp_path, 2, outputs)
-            cluster.kill(MASTER)
+            cluster.kill(cluster.current_master())
             client.append("order 17 shipped")
             wait_for_cursors(tmp_path, 3, outputs)
         with Client(cluster.urls) as client, running(tmp_path, "second") as later_outputs:

@@ -108,11 +108,7 @@ def test_one_of_competing_conditional_appends_wins_across_failovers(
                 "appends continue",
                 explain=failover_cluster.explain,
             )
-            [old_master] = [
-                node
-                for node in failover_cluster.nodes
-                if call("GET", f"{failover_cluster.url(node)}/health").json()["role"] == "master"
-            ]
+            old_master = failover_cluster.current_master()
             failover_cluster.kill(old_master)
             damage_index(failover_cluster.node[old_master].data / INDEX_FILE_NAME, number)
             failover_cluster.start(old_master)

@@ -187,7 +187,7 @@ def test_the_readme_examples_print_what_is_shown(tmp_path: Path) -> None:
 @needs("curl")
 def test_topics_guide_cells_print_the_documented_output(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
-        cluster.start_all()
+        cluster.start_all().wait_voting()
         with closing(Notebook(cluster.urls, tmp_path, cluster.explain)) as terminal:
             assert_prints_documented_output(terminal, cells(TOPICS))
 
@@ -197,7 +197,7 @@ def test_topics_guide_cells_print_the_documented_output(tmp_path: Path) -> None:
 def test_consumer_guide_prints_what_it_shows(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     with ProcessCluster(tmp_path, failover=True) as cluster:
-        cluster.start_all()
+        cluster.start_all().wait_voting()
         with closing(Notebook(cluster.urls, tmp_path, cluster.explain)) as terminal:
             assert_prints_documented_output(terminal, cells(CONSUMERS))
 

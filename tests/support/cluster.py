@@ -13,6 +13,7 @@ import ssl
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import TracebackType
@@ -29,6 +30,9 @@ S1 = "secondary-1"
 S2 = "secondary-2"
 
 SOURCE = Path(__file__).parents[2] / "src"
+
+PROBE_TIMEOUT_S = 5.0
+"""How long one poll waits for a node, which may be paused or partitioned."""
 
 UNUSED_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 """Shared because creating a TLS context takes longer than a request."""
@@ -191,8 +195,9 @@ class ProcessCluster:
 
     Args:
         failover: The nodes elect their master, and the default write concern is a majority.
-            `master` then refers to the initial master, not the current one.
+            `master` then refers to the initial master; use `current_master` instead.
         cold_start: Start new interpreters instead of forking, to measure startup or memory.
+        token: The token for `wait_voting` and `current_master`, if the nodes require one.
     """
 
     def __init__(
@@ -204,7 +209,9 @@ class ProcessCluster:
         secondary_options: Mapping[str, Sequence[str]] | None = None,
         failover: bool = False,
         cold_start: bool = False,
+        token: str | None = None,
     ) -> None:
+        self.token = token
         ports = free_ports(secondaries + 1)
         options = secondary_options or {}
         common_options = ["--failover", "new", "--write-concern", "majority"] if failover else []
@@ -308,21 +315,67 @@ class ProcessCluster:
         return self
 
     def wait_voting(self, *nodes: str) -> None:
-        """Wait until these nodes (default: all) vote. Until then secondaries refuse appends."""
+        """Wait until these nodes (default: all) know that they vote in a committed membership.
+
+        Until then, secondaries refuse appends, and a membership change is refused or may be undone.
+        """
         for node in nodes or self.nodes:
-            health = f"{self.url(node)}/health"
-            wait_until(
-                lambda health=health: call("GET", health).json()["voting"],  # type: ignore[misc]
-                f"{node} votes",
-                explain=self.explain,
+            wait_until(partial(self._is_voter, node), f"{node} votes", explain=self.explain)
+
+    def current_master(self) -> str:
+        """Wait until a node accepts appends as the master, and return its name.
+
+        With failover, a stall on a busy machine can cause an election at any time, so tests ask
+        instead of assuming `MASTER`. A master that has not yet heard of its successor is ignored.
+        """
+        return wait_until(self._find_master, "a node is the master", explain=self.explain)
+
+    def _is_voter(self, node: str) -> bool:
+        health = self._get_json(node, "/health")
+        if health is None or health["voting"] is None:
+            return False
+        members = self._get_json(node, "/members")
+        return (
+            members is not None
+            and bool(members["committed"])
+            and any(row["node_id"] == health["node_id"] and row["vote"] for row in members["nodes"])
+        )
+
+    def _find_master(self) -> str | None:
+        reports = {
+            node: health for node in self.nodes if (health := self._get_json(node, "/health"))
+        }
+        epoch = max((health["epoch"] or 0 for health in reports.values()), default=0)
+        for node, health in reports.items():
+            if (health["role"], health["status"], health["epoch"]) == ("master", "ok", epoch):
+                return node
+        return None
+
+    def _get_json(self, node: str, path: str) -> dict | None:
+        """Return the body of the node's response, or None if it is down or does not respond."""
+        if not self.node[node].is_running:
+            return None
+        try:
+            response = call(
+                "GET", f"{self.url(node)}{path}", timeout_s=PROBE_TIMEOUT_S, token=self.token
             )
+        except httpx2.TransportError:
+            return None
+        return response.raise_for_status().json()
 
 
 def call(
-    method: str, url: str, *, body: str | bytes | None = None, timeout_s: float = DEADLINE_S
+    method: str,
+    url: str,
+    *,
+    body: str | bytes | None = None,
+    timeout_s: float = DEADLINE_S,
+    token: str | None = None,
 ) -> httpx2.Response:
     """Make one request over a new connection, without response compression."""
     headers = {"accept-encoding": "identity"}
+    if token is not None:
+        headers["authorization"] = f"Bearer {token}"
     if body is not None:
         headers["content-type"] = "application/json"
     with httpx2.Client(timeout=timeout_s, trust_env=False, verify=UNUSED_TLS) as client:
@@ -332,7 +385,7 @@ def call(
 def responds(url: str, *, status: int = 200) -> bool:
     """Return whether a GET request to `url` gets a response with `status`."""
     try:
-        return call("GET", url, timeout_s=5).status_code == status
+        return call("GET", url, timeout_s=PROBE_TIMEOUT_S).status_code == status
     except httpx2.TransportError:
         return False
 

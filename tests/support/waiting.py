@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
 
 DEADLINE_S = 30.0
 """Far longer than any awaited event takes, so reaching it means the event never happens."""
@@ -13,23 +16,24 @@ LAST_PAUSE_S = 0.1
 
 
 def wait_until(
-    condition: Callable[[], bool],
+    condition: Callable[[], T | None],
     what: str,
     *,
     deadline_s: float = DEADLINE_S,
     explain: Callable[[], str] = str,
     poll_interval_s: float | None = None,
-) -> None:
-    """Wait until `condition` holds, or raise AssertionError with the output of `explain()`.
+) -> T:
+    """Return the first true result of `condition`, or raise AssertionError with `explain()`.
 
     Args:
         poll_interval_s: The polling interval. None backs off, to leave CPU time for the work.
     """
     end = time.monotonic() + deadline_s
     pause_s = poll_interval_s or FIRST_PAUSE_S
-    while not condition():
+    while not (result := condition()):
         if time.monotonic() > end:
             raise AssertionError(f"not within {deadline_s:g} s: {what}\n{explain()}")
         time.sleep(pause_s)
         if poll_interval_s is None:
             pause_s = min(1.2 * pause_s, LAST_PAUSE_S)
+    return result
