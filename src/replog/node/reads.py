@@ -137,6 +137,10 @@ class AsyncLogReader:
         page = self._disk_log.reader(id, id).try_read_page()
         return self._disk_log.end_of_batch(id).head.hash if page is None else page.hash
 
+    async def key_of(self, id: EntryId) -> str | None:
+        """Return the idempotency key of a stored entry, if it has one. Raises: DamagedLogError."""
+        return await self._run_in_thread(partial(self._disk_log.key_of, id))
+
     async def first_id_since(self, time_ms: int) -> EntryId:
         """Return the first id stored at or after `time_ms`. Raises: DamagedLogError."""
         return await self._run_in_thread(partial(self._disk_log.first_id_since, time_ms))

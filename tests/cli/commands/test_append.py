@@ -69,22 +69,23 @@ def test_append_json_prints_the_response_of_the_node(node):
 def test_pending_append_names_the_lagging_nodes(node):
     node.responses = [ScriptedResponse(PENDING, status=202)]
     result = node.run("append", "x", "-w", "all", "--timeout", "0")
+    key = json.loads(node.requests[0][1])["key"]
     assert (result.exit_code, result.stdout) == (4, "7\n")
     assert result.stderr == (
         "… entry 7 is stored on 1 of 3 nodes, not yet on http://b (suspected, 12 entries behind), "
         "http://c (healthy, 1 entry behind). It will be replicated automatically.\n"
-        f"  wait for it:  replog acks 7 -w all --url {node.url}\n"
+        f"  wait for it:  replog acks 7 -w all --key {key} --url {node.url}\n"
     )
 
 
 def test_pending_append_is_reported_when_health_is_unavailable(node):
     node.responses = [ScriptedResponse(PENDING, status=202)]
     node.health = [ScriptedResponse(HEALTH), *[ScriptedResponse(b"{}", status=503)] * 2]
-    result = node.run("append", "x", "--timeout", "0")
+    result = node.run("append", "x", "--timeout", "0", "--key", "my key")
     assert result.exit_code == 4
     assert result.stderr == (
         "… entry 7 is stored on 1 node. It will be replicated automatically.\n"
-        f"  wait for it:  replog acks 7 -w 3 --url {node.url}\n"
+        f"  wait for it:  replog acks 7 -w 3 --key 'my key' --url {node.url}\n"
     )
 
 

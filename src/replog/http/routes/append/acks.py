@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import msgspec
 from starlette.types import Receive, Scope, Send
 
@@ -27,7 +29,7 @@ from replog.http.problems import (
     translate_read_error,
 )
 from replog.http.responses import JSON_HEADER, NO_STORE_HEADER, send_response
-from replog.http.routes.append.options import WRITE_CONCERN_PARAMETER
+from replog.http.routes.append.options import KEY_PARAMETER, WRITE_CONCERN_PARAMETER
 from replog.http.routes.append.route import LOG_MASTER_HEADER_DOC, refusal_to_problem
 from replog.node.node import Node
 from replog.node.status import BatchOfEntry, Holder, Receipt, Role
@@ -39,8 +41,17 @@ _WAIT_PARAMETER = seconds_parameter(
     maximum=3600,
     default=0,
 )
+_KEY_PARAMETER = replace(
+    KEY_PARAMETER,
+    description="The idempotency key of the append. If the entry has another key, the log has lost "
+    "that append and reused its id, and the response is `unknown-id`.",
+)
 PARAMETERS = Parameters(
-    _ID_PARAMETER, WRITE_CONCERN_PARAMETER, _WAIT_PARAMETER, FORWARDING_OPT_IN_HEADER
+    _ID_PARAMETER,
+    WRITE_CONCERN_PARAMETER,
+    _WAIT_PARAMETER,
+    _KEY_PARAMETER,
+    FORWARDING_OPT_IN_HEADER,
 )
 
 _PROBLEMS = (
@@ -126,6 +137,7 @@ class AcksRoute:
         entry_id = EntryId(_ID_PARAMETER.parse_or_raise(id_text))
         params = PARAMETERS.parse(scope["query_string"])
         concern, wait_s = WRITE_CONCERN_PARAMETER(params), _WAIT_PARAMETER(params) or 0.0
+        key = _KEY_PARAMETER(params)
         if must_forward and await self._forward_to_master(scope, send, wait_s):
             return
         raise_if_trimmed(entry_id, self._node.first_id)
@@ -134,6 +146,8 @@ class AcksRoute:
         self._waiting_count += 1
         try:
             receipt = await self._node.receipt(entry_id, concern=concern, timeout_s=wait_s)
+            if key is not None and isinstance(receipt, Receipt):
+                await self._require_key(entry_id, key)
         except StorageError as error:
             raise translate_read_error(error) from error
         finally:
@@ -148,6 +162,18 @@ class AcksRoute:
         body = msgspec.json.encode(receipt)
         length = (b"content-length", b"%d" % len(body))
         await send_response(send, 200, (JSON_HEADER, NO_STORE_HEADER, length), body)
+
+    async def _require_key(self, entry_id: EntryId, key: str) -> None:
+        """Raise `unknown-id` unless the entry was appended with `key`.
+
+        The key is read from the log, so this works however long ago the append was.
+        """
+        if await self._node.reader.key_of(entry_id) != key:
+            detail = (
+                f"Entry {entry_id} does not have this idempotency key. If an append with the key "
+                "got this id, the log has lost it: append it again with the same key."
+            )
+            raise HttpError(self._refusal_problem(Refused(RefusalReason.UNKNOWN_ID, detail)))
 
     async def _forward_to_master(self, scope: Scope, send: Send, wait_s: float) -> bool:
         """Relay the master's response, or return False if this node has become the master."""
