@@ -25,8 +25,9 @@ from replog.node.directory import open_directory
 from replog.node.status import Role
 from replog.storage.batches import encode_batch
 from replog.storage.files import PosixFilesystem
-from replog.storage.format import SALT_BYTES, encode_message, header_line
+from replog.storage.format import encode_message, header_line
 from replog.storage.log import SEGMENT_BYTES_MAX
+from replog.storage.trailers import SALT_BYTES, TrailerFields
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster
 
 DEADLINE_S = 120.0
@@ -109,11 +110,13 @@ def fill(
             epoch=_EPOCH,
             committed_id=head.last_id,
             time_ms=head.last_id,
-            keys={EntryId(entry_id): key_of(entry_id) for entry_id in ids} if key_of else {},
             seal=seal,
             header=header,
-            topics=topics,
-            salt=os.urandom(SALT_BYTES),
+            fields=TrailerFields(
+                keys={EntryId(entry_id): key_of(entry_id) for entry_id in ids} if key_of else {},
+                topics=topics,
+                salt=os.urandom(SALT_BYTES),
+            ),
         )
         head, segment_bytes = batch.head, 0 if seal else segment_bytes + len(batch.payload)
         unwritten += batch.payload

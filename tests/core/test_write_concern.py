@@ -25,6 +25,7 @@ from replog.core.types import GENESIS, EntryId, Epoch, Head, Tick, ticks
 from replog.core.write_concern import WriteConcern, acknowledged_id, copies_needed, majority
 from replog.storage.batches import encode_batch
 from replog.storage.format import encode_message
+from replog.storage.trailers import TrailerFields
 from tests.core.harness.disk import Batch, make_batch
 
 IDS = st.integers(0, 20).map(EntryId)
@@ -194,7 +195,9 @@ def test_encoded_size_is_an_upper_bound(
         epoch=Epoch(1),
         committed_id=EntryId(0),
         time_ms=0,
-        keys={EntryId(at): key for at, key in enumerate(keys, 1) if key is not None},
+        fields=TrailerFields(
+            keys={EntryId(at): key for at, key in enumerate(keys, 1) if key is not None}
+        ),
     )
     around = len(bare.payload) + len(',"keys":{}') + len("12")
     assert len(whole.payload) <= encoded_size(messages, keys) + around

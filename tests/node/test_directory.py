@@ -21,6 +21,7 @@ from replog.node.directory import open_directory
 from replog.node.restore_from_peers import RestoreError, restore
 from replog.node.status import Role
 from replog.storage.files import PosixFilesystem
+from replog.storage.trailers import TrailerFields
 from tests.simulator.disk import SimFilesystem
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import Nodes, until
@@ -102,7 +103,11 @@ def test_node_remembers_the_latest_membership_unless_it_was_uncommitted(
     for number in (3, 4):
         members = Members(number, ())
         directory.log.append(
-            (), epoch=Epoch(1), committed_id=EntryId(0), time_ms=1, members=members
+            (),
+            epoch=Epoch(1),
+            committed_id=EntryId(0),
+            time_ms=1,
+            fields=TrailerFields(members=members),
         )
         heads.append(directory.log.sync())
         directory.persist_membership_version()

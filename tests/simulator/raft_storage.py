@@ -23,6 +23,7 @@ from replog.node.links import BatchVerifier
 from replog.node.status import Role
 from replog.storage.batches import BadBatch, ChainDivergedError
 from replog.storage.log import Log
+from replog.storage.trailers import TrailerFields
 from tests.core.harness.raft_node import Batch, Node
 from tests.core.harness.raft_world import RaftWorld
 from tests.simulator.disk import SimFilesystem
@@ -311,9 +312,9 @@ class StoredNode(Node):
                     epoch=job.epoch,
                     committed_id=job.committed_id,
                     time_ms=self.time_ms,
-                    keys=dict(job.keys),
-                    members=job.members,
-                    topics=job.topics,
+                    fields=TrailerFields(
+                        keys=dict(job.keys), members=job.members, topics=job.topics
+                    ),
                 )
             case effects.PersistBatches(batches):
                 log.append_batches(batches)

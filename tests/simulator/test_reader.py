@@ -7,6 +7,7 @@ from random import Random
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId
 from replog.storage.batches import encode_batch
 from replog.storage.format import header_line
+from replog.storage.trailers import TrailerFields
 from tests.simulator.disk import SimFilesystem
 from tests.simulator.reader import GENESIS_HASH, DurableView, scan
 
@@ -44,7 +45,7 @@ def test_the_reader_finds_the_keys_of_a_batch() -> None:
         committed_id=EntryId(0),
         time_ms=1000,
         header=header_line(LogId("log"), EntryId(1), GENESIS.hash),
-        keys={EntryId(1): 'k "1"', EntryId(3): "}é"},
+        fields=TrailerFields(keys={EntryId(1): 'k "1"', EntryId(3): "}é"}),
     )
     (found,) = scan(batch.payload, prev=GENESIS_HASH, last_id=0)
     assert found.keys == ((1, 'k "1"'), (3, "}é"))

@@ -50,6 +50,7 @@ from replog.node.directory import DataDirectory
 from replog.storage.batches import BadBatch, ChainDivergedError
 from replog.storage.files import is_disk_full
 from replog.storage.format import SizeLimitError
+from replog.storage.trailers import TrailerFields
 from tests.simulator.clock import seconds
 
 if TYPE_CHECKING:
@@ -188,9 +189,9 @@ class SimWriter:
             epoch=effect.epoch,
             committed_id=effect.committed_id,
             time_ms=self._world.wall_clock_ms() + self._node.clock_skew_ms,
-            keys=dict(effect.keys),
-            topics=effect.topics,
-            members=effect.members,
+            fields=TrailerFields(
+                keys=dict(effect.keys), topics=effect.topics, members=effect.members
+            ),
         )
         self._world.batch_written(self._node, effect.epoch, encoded.payload, before)
         return Written(encoded.head, len(encoded.payload), encoded.payload)

@@ -13,6 +13,7 @@ from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId
 from replog.storage.batches import BatchSpan, iter_batch_spans
 from replog.storage.format import encode_message
 from replog.storage.log import Log
+from replog.storage.trailers import TrailerFields
 from tests.simulator.disk import SimFilesystem
 
 LOG_ID = LogId("log-1")
@@ -59,10 +60,9 @@ def append(
         epoch=Epoch(epoch),
         committed_id=EntryId(committed_id),
         time_ms=time_ms,
-        members=members,
-        keys=dict(keys),
-        topics=dict(topics),
-        authors=authors,
+        fields=TrailerFields(
+            members=members, keys=dict(keys), topics=dict(topics), authors=authors
+        ),
     )
     assert log.head == batch.head
     return batch.head

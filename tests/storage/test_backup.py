@@ -11,6 +11,7 @@ from replog.core.types import EntryId
 from replog.storage import backup
 from replog.storage.backup import Backup, CannotResumeError, DivergedHistoryError, ListedSegment
 from replog.storage.files import DataFiles
+from replog.storage.trailers import TrailerFields
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem
 from tests.storage.logs import DIRECTORY, LOG_ID, append, everything, files_of, new_log, open_log
@@ -232,33 +233,14 @@ def test_backup_completes_a_truncated_file(log, disk, at, size):
     assert files(disk) == whole
 
 
-def test_restore_compares_the_consumers_only_for_batches_that_change_them(monkeypatch):
-    source, log = new_log(segment_bytes_max=10**6)
-    for number in range(50):
-        changes = {"mailer": ConsumerState(EntryId(number))} if number in {1, 30} else {}
-        log.append([b'"text"'], epoch=1, committed_id=0, time_ms=0, consumers=changes)
-    log.close()
-    encoded, encode_changes = [], backup.encode_changes
-    monkeypatch.setattr(
-        backup, "encode_changes", lambda *args: encoded.append(args) or encode_changes(*args)
-    )
-    rewriter = backup.BackupRewriter(
-        DataFiles(source, DIRECTORY), LOG_ID, LOG_ID, backup.RestorePoint()
-    )
-    _, restored = new_log()
-
-    restored.append_batches([*rewriter.batches()])
-
-    assert restored.consumers.all == {"mailer": ConsumerState(EntryId(30))}
-    assert len(encoded) == 3, "once for the segment header, and once for each change"
-
-
 def test_restore_copies_only_the_consumers_that_a_batch_changes(monkeypatch):
     source, log = new_log(segment_bytes_max=10**6)
     idle = {f"idle-{number}": ConsumerState(EntryId(0)) for number in range(100)}
     busy = ({"busy": ConsumerState(EntryId(number))} for number in range(20))
     for changes in (idle, *busy, {"idle-7": None}):
-        log.append([b'"text"'], epoch=1, committed_id=0, time_ms=0, consumers=changes)
+        log.append(
+            [b'"text"'], epoch=1, committed_id=0, time_ms=0, fields=TrailerFields(consumers=changes)
+        )
     log.sync()
     copied, replace = [], backup.replace
     monkeypatch.setattr(

@@ -21,8 +21,6 @@ from replog.storage.batches import (
     iter_batch_spans,
 )
 from replog.storage.format import (
-    PLAIN_TRAILER_PATTERN,
-    BatchOrigin,
     SizeLimitError,
     encode_message,
     encode_messages,
@@ -30,12 +28,17 @@ from replog.storage.format import (
     format_time,
     header_line,
     last_entry_id,
-    parse_origin,
     parse_time,
-    parse_trailer,
 )
 from replog.storage.reader import without_trailers
 from replog.storage.recovery import looks_complete
+from replog.storage.trailers import (
+    PLAIN_TRAILER_PATTERN,
+    BatchOrigin,
+    TrailerFields,
+    parse_origin,
+    parse_trailer,
+)
 from tests.support import format1
 from tests.support.receiver import scan_run
 from tests.support.sampling import sample
@@ -74,9 +77,7 @@ def test_trailer_records_authors_and_salt(authors, by, salt):
         committed_id=EntryId(0),
         time_ms=START_MS,
         header=header_line(LOG, EntryId(1), bytes(32)),
-        authors=authors,
-        salt=salt,
-        **options,
+        fields=TrailerFields(authors=authors, salt=salt, **options),
     )
     [span] = verify(batch.payload).batches
     assert (dict(span.keys), dict(span.topics)) == (options["keys"], options["topics"])
@@ -192,8 +193,8 @@ def test_encoding_refuses_an_oversized_batch_or_key():
             epoch=Epoch(1),
             committed_id=EntryId(0),
             time_ms=0,
-            keys={EntryId(1): key},
             header=header_line(LOG, EntryId(1), GENESIS.hash),
+            fields=TrailerFields(keys={EntryId(1): key}),
         ).payload
 
     assert verify(encode("k" * 255)).batches[0].keys == {1: "k" * 255}
@@ -383,6 +384,7 @@ def test_tail_looks_complete_only_if_it_has_a_trailer_ending():
 
 def test_tail_longer_than_the_batch_limit_is_not_reported_as_unfinished(monkeypatch):
     monkeypatch.setattr(module, "BATCH_BYTES_MAX", 1000)
+    monkeypatch.setattr("replog.storage.trailers.BATCH_BYTES_MAX", 1000)
     payload, _ = make(SMALL)
     for size, is_unfinished in ((999, True), (1000, False)):
         found = scan(payload + bytes(size))

@@ -13,6 +13,7 @@ from replog.storage.consumers import StoredConsumers, replay_consumer_changes
 from replog.storage.files import DataFiles
 from replog.storage.format import encode_message
 from replog.storage.log import Log
+from replog.storage.trailers import TrailerFields
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import (
     DIRECTORY,
@@ -37,8 +38,9 @@ def append_changes(log, *texts, members=None, **consumers):
         epoch=1,
         committed_id=0,
         time_ms=TIME_MS,
-        members=None if texts else list_of_nodes(number, "n"),
-        consumers=consumers,
+        fields=TrailerFields(
+            members=None if texts else list_of_nodes(number, "n"), consumers=consumers
+        ),
     )
     log.sync()
 

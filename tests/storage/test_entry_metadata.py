@@ -13,6 +13,7 @@ from replog.storage.entry_metadata import (
     entry_lines_with_metadata,
 )
 from replog.storage.format import encode_message, header_line
+from replog.storage.trailers import TrailerFields
 from tests.support.single_segment import LOG, START_MS, verify
 
 SALT = bytes(range(16))
@@ -26,7 +27,7 @@ def rendered_lines(wanted, *texts, **options):
         committed_id=EntryId(0),
         time_ms=START_MS,
         header=header_line(LOG, EntryId(1), bytes(32)),
-        **options,
+        fields=TrailerFields(**options),
     )
     [span] = verify(batch.payload).batches
     return [line.decode() for line in entry_lines_with_metadata(batch.payload, span, wanted)]

@@ -11,7 +11,8 @@ from replog.core.membership import Member, Members
 from replog.core.messages import Batches
 from replog.core.types import EntryId, Epoch, NodeId
 from replog.storage.batches import BadBatch, encode_batch
-from replog.storage.format import format_time, header_line, parse_header, parse_trailer
+from replog.storage.format import format_time, header_line, parse_header
+from replog.storage.trailers import TrailerFields, parse_trailer
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import (
     LOG_ID,
@@ -60,7 +61,12 @@ def numbered(number, nodes="[]"):
 
 def test_membership_has_the_same_encoding_in_trailers_and_headers():
     made = encode_batch(
-        after=AFTER, messages=(), epoch=Epoch(5), committed_id=NOTHING, time_ms=1, members=LIST
+        after=AFTER,
+        messages=(),
+        epoch=Epoch(5),
+        committed_id=NOTHING,
+        time_ms=1,
+        fields=TrailerFields(members=LIST),
     )
     line = made.payload.decode()
     assert f'Z",{WRITTEN},"prev":"' in line

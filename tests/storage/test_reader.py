@@ -14,10 +14,11 @@ from replog.core.types import GENESIS, EntryId
 from replog.storage import lookup, segment_set, segments, writer
 from replog.storage import reader as module
 from replog.storage.files import File, PosixFile, PosixFilesystem
-from replog.storage.format import TRAILER_BYTES_MIN, encode_message, format_time, parse_time
+from replog.storage.format import encode_message, format_time, parse_time
 from replog.storage.reader import Page
 from replog.storage.segment_set import OpenFileCache
 from replog.storage.segments import EntryByteRange
+from replog.storage.trailers import TRAILER_BYTES_MIN
 from tests.simulator.disk import SimFilesystem
 from tests.simulator.file import SimFile
 from tests.storage.logs import (

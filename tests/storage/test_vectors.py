@@ -10,6 +10,7 @@ from replog.core.errors import FormatError
 from replog.core.types import GENESIS, EntryId, Epoch, LogId
 from replog.storage.batches import BadBatch, encode_batch, iter_batch_spans
 from replog.storage.format import encode_message, header_line, parse_time
+from replog.storage.trailers import TrailerFields
 from tests.support.receiver import scan_run, verify_run
 
 VECTORS = Path(__file__).parent / "vectors"
@@ -78,9 +79,11 @@ def test_frozen_log_is_re_encoded_byte_for_byte(name):
             epoch=Epoch(batch["epoch"]),
             committed_id=EntryId(batch["commit"]),
             time_ms=parse_time(batch["time"].encode()),
-            keys={EntryId(int(number)): key for number, key in batch["keys"].items()},
             seal=batch["seal"],
             header=header_line(log_id, EntryId(batch["first"]), head.hash) if is_first else b"",
+            fields=TrailerFields(
+                keys={EntryId(int(number)): key for number, key in batch["keys"].items()}
+            ),
         )
         made[batch["segment"]] = made.get(batch["segment"], b"") + encoded.payload
         head = encoded.head

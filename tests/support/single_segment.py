@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId
 from replog.storage.batches import VerifiedRun, encode_batch
 from replog.storage.format import encode_message, format_time, header_line
+from replog.storage.trailers import TrailerFields
 from tests.support.receiver import scan_run, verify_run
 
 LOG = LogId("log-1")
@@ -46,10 +47,9 @@ def make(appends: list[Append], *, seal: bool = False) -> tuple[bytes, list[Head
             epoch=epoch,
             committed_id=after.last_id,
             time_ms=time_ms,
-            keys=keys,
-            topics=topics,
             seal=seal and number == len(appends) - 1,
             header=header_line(LOG, EntryId(1), GENESIS.hash) if number == 0 else b"",
+            fields=TrailerFields(keys=keys, topics=topics),
         )
         assert encoded.time == format_time(time_ms)
         payload += encoded.payload

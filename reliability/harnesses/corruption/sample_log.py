@@ -17,6 +17,7 @@ from replog.node.status import Role
 from replog.storage.format import encode_message
 from replog.storage.log import Log
 from replog.storage.node_state import StoredNodeState, store_node_state
+from replog.storage.trailers import TrailerFields
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import DIRECTORY, LOG_ID, TIME_MS, Original, everything
 
@@ -153,7 +154,9 @@ def _fill(log: Log, random: Random, epoch: Epoch, size: int, padding: int) -> _F
             epoch=epoch,
             committed_id=log.durable.last_id,
             time_ms=TIME_MS + 1_000 * first,
-            keys={EntryId(first): f"order-{first}"} if len(heads) % 7 == 4 else {},
+            fields=TrailerFields(
+                keys={EntryId(first): f"order-{first}"} if len(heads) % 7 == 4 else {}
+            ),
         )
         written_bytes += len(batch.payload)
         heads.append(log.sync())

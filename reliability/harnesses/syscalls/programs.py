@@ -21,6 +21,7 @@ from replog.node.directory import DataDirectory, open_directory
 from replog.node.status import Role
 from replog.storage.files import PosixFilesystem
 from replog.storage.format import encode_message
+from replog.storage.trailers import TrailerFields
 
 LOG_ID = LogId("log-1")
 NODE_ID = NodeId("0123456789abcdef")
@@ -75,7 +76,7 @@ def append(data: DataDirectory, batch: int, *, epoch: int = 1, author: str = "th
         epoch=Epoch(epoch),
         committed_id=NO_ENTRY,
         time_ms=TIME_MS + batch,
-        keys={first: f"key {batch}"} if batch % 2 else {},
+        fields=TrailerFields(keys={first: f"key {batch}"} if batch % 2 else {}),
     ).head
 
 

@@ -24,7 +24,7 @@ from replog.lesson.recording import (
     Observation,
     Recording,
 )
-from replog.storage.format import TRAILER_PREFIX, parse_trailer
+from replog.storage.trailers import TRAILER_PREFIX, parse_trailer
 
 POLL_INTERVAL_S: Final = 0.04
 RESET_POLL_INTERVAL_S: Final = 0.1

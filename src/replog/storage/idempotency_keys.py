@@ -5,18 +5,15 @@ There is no key index on disk. All results come from verified segment data.
 
 from __future__ import annotations
 
-import re
 import sys
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
-
-import msgspec
 
 from replog.core.errors import EntriesTrimmedError
 from replog.core.topics import NO_TOPICS, Topics
 from replog.core.types import NO_ENTRY, EntryId
 from replog.storage.cache import SizedCache
-from replog.storage.format import MalformedLineError, entry_line, parse_trailer
+from replog.storage.format import MalformedLineError, entry_line
 from replog.storage.lookup import (
     OpenSegment,
     batch_of,
@@ -27,17 +24,9 @@ from replog.storage.lookup import (
 from replog.storage.reader import EntryReader
 from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import Segment
+from replog.storage.trailers import iter_keys
 
 _WINDOW_BYTES = 1024 * 1024
-_KEYS_PREFIX = b',"keys":{'
-"""Start of a trailer's "keys" field. Quotes are escaped in messages, so it cannot occur there."""
-_ASCII_KEYS_PATTERN = re.compile(rb'\{(?:"[1-9][0-9]{0,17}":"[ !#-\[\]-~]+",?)+\}')
-"""Matches printable ASCII keys, so that they can be decoded without parsing the whole trailer.
-
-This is eight times faster, which matters because a new leader reads up to 100,000 trailers before
-it accepts an append with a key.
-"""
-_decode_keys = msgspec.json.Decoder(dict[EntryId, str]).decode
 
 CACHE_BYTES_MAX = 32 * 1024 * 1024
 """The limit for the parsed keys and topics of large batches. It fits about 100,000 short keys."""
@@ -202,18 +191,10 @@ def _keys_of_segment(
                 raise open_segment.corruption_error()  # the last line has lost its newline
             size *= 2
             continue
-        at = window.find(_KEYS_PREFIX, 0, lines_end)
-        while at != -1:
-            plain = _ASCII_KEYS_PATTERN.match(window, at + len(_KEYS_PREFIX) - 1)
-            if plain is not None:
-                yield _decode_keys(plain[0])
-            else:
-                start, stop = window.rfind(b"\n", 0, at) + 1, window.find(b"\n", at) + 1
-                try:
-                    yield parse_trailer(window[start:stop]).keys
-                except MalformedLineError as error:
-                    raise open_segment.corruption_error() from error
-            at = window.find(_KEYS_PREFIX, at + 1, lines_end)
+        try:
+            yield from iter_keys(window, lines_end)
+        except MalformedLineError as error:
+            raise open_segment.corruption_error() from error
         offset += lines_end
         size = _WINDOW_BYTES
 

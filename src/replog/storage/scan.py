@@ -12,13 +12,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from replog.core.types import EntryId, Epoch, Head, LogId
-from replog.storage.batches import (
-    NEWLINE_AND_TRAILER_PREFIX,
-    BadRange,
-    BatchBoundary,
-    boundary_before,
-    chain_hash,
-)
+from replog.storage.batches import BadRange, BatchBoundary, boundary_before, chain_hash
 from replog.storage.files import (
     File,
     read_skipping_bad_blocks,
@@ -26,16 +20,19 @@ from replog.storage.files import (
 from replog.storage.format import (
     BATCH_BYTES_MAX,
     HEADER_PREFIX,
-    TRAILER_PREFIX,
-    UNHASHED_SUFFIX_BYTES,
     Header,
     MalformedLineError,
-    Trailer,
     parse_header,
+)
+from replog.storage.segments import VERIFY_STEP_BYTES, Segment, read_verified_run
+from replog.storage.trailers import (
+    NEWLINE_AND_TRAILER_PREFIX,
+    TRAILER_PREFIX,
+    UNHASHED_SUFFIX_BYTES,
+    Trailer,
     parse_trailer,
     without_keys_and_topics,
 )
-from replog.storage.segments import VERIFY_STEP_BYTES, Segment, read_verified_run
 
 _HEADER_READ_BYTES = 2048
 """Twice the size of a segment header with five members."""

@@ -22,16 +22,11 @@ from typing import Final, cast
 import msgspec
 
 from replog.core.types import EntryId
-from replog.storage.format import (
-    ENTRY_END,
-    ENTRY_PREFIX,
-    encode_message,
-    entry_prefix,
-    parse_origin,
-)
+from replog.storage.format import ENTRY_END, ENTRY_PREFIX, encode_message, entry_prefix
 from replog.storage.lookup import batches_at, parse_errors_as_damage
 from replog.storage.reader import without_trailers
 from replog.storage.segment_set import SegmentSet
+from replog.storage.trailers import match_author
 
 SCAN_BYTES: Final = 512 * 1024
 """A scan step reads this much, or one batch if larger. It holds the GIL for 1 to 2 ms."""
@@ -212,17 +207,14 @@ def _mask_of(among: Sequence[EntryId] | bytes | None, first: EntryId, last: Entr
 
 
 def _mask_of_author(all_lines: list[bytes], is_entry: bytes, author: str, first: EntryId) -> bytes:
-    name = encode_message(author).decode()
-    only_author, mask = f',"by":{name},', bytearray()
-    # `in` is several times faster on short strings than on short bytes.
-    trailers = map(bytes.decode, compress(all_lines, map(not_, is_entry)))
-    for batch, trailer in zip(is_entry.split(b"\0")[:-1], trailers, strict=True):
-        if only_author in trailer:
+    mask, trailers = bytearray(), compress(all_lines, map(not_, is_entry))
+    for batch, runs in zip(is_entry.split(b"\0")[:-1], match_author(trailers, author), strict=True):
+        if runs is True:
             mask += batch
-        elif name not in trailer:
+        elif not runs:
             mask += b"\0" * len(batch)
         else:  # A batch can hold appends of several authors.
-            runs, is_author = parse_origin(trailer.encode()).authors, False
+            is_author = False
             stop = first + len(mask) + len(batch)
             for run_first_id, run_author in (*runs, (stop, None)):
                 mask += bytes([is_author]) * (min(run_first_id, stop) - first - len(mask))

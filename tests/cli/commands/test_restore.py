@@ -19,6 +19,7 @@ from replog.storage.backup import Backup, ListedSegment, RestorePoint
 from replog.storage.batches import iter_batch_spans
 from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
+from replog.storage.trailers import TrailerFields
 from tests.cli.runner import invoke
 from tests.storage.logs import list_of_nodes
 
@@ -49,8 +50,9 @@ def original(tmp_path_factory):
             epoch=Epoch(1 + number // 5),
             committed_id=EntryId(log.head.last_id),
             time_ms=BEGAN_MS + number * HOUR_MS,
-            keys={EntryId(first): f"key {number}"} if count else {},
-            members=members,
+            fields=TrailerFields(
+                keys={EntryId(first): f"key {number}"} if count else {}, members=members
+            ),
         )
     log.sync()
     found = log.committed_segments(log.head.last_id)

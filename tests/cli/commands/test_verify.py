@@ -14,6 +14,7 @@ from replog.core.types import EntryId, Epoch, LogId, NodeId
 from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
 from replog.storage.node_state import StoredNodeState, store_node_state
+from replog.storage.trailers import TrailerFields
 from tests.cli.runner import invoke
 from tests.support.sampling import sample
 
@@ -84,7 +85,13 @@ def test_copies_are_reported_as_identical_or_as_prefixes_of_the_longest(tmp_path
 def test_log_with_a_trailing_empty_batch_is_the_longest(tmp_path):
     short, further = make_data_dir(tmp_path / "short"), make_data_dir(tmp_path / "further")
     log = Log.open(PosixFilesystem(), str(further), log_id=LogId("0" * 32))
-    log.append((), epoch=Epoch(1), committed_id=EntryId(6), time_ms=0, members=Members(1, ()))
+    log.append(
+        (),
+        epoch=Epoch(1),
+        committed_id=EntryId(6),
+        time_ms=0,
+        fields=TrailerFields(members=Members(1, ())),
+    )
     log.sync()
     log.close()
     result = verify(short, further)

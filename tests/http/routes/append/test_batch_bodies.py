@@ -16,6 +16,7 @@ from replog.http.routes.append import decoding
 from replog.http.routes.append.request import parse_append
 from replog.storage.batches import encode_batch
 from replog.storage.format import KEY_BYTES_MAX, NUMBER_MAX
+from replog.storage.trailers import TrailerFields
 from tests.http.each import each
 
 LIMITS = Limits(message_bytes_max=60, batch_entries_max=5)
@@ -257,8 +258,8 @@ def _largest_in_log(request):
         epoch=after.epoch,
         committed_id=EntryId(after.last_id),
         time_ms=0,
-        keys=keys,
         header=b"h" * 1024,
+        fields=TrailerFields(keys=keys),
     )
     return len(batch.payload)
 
