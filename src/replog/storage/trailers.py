@@ -592,12 +592,15 @@ def iter_keys(lines: bytes, stop: int) -> Iterator[Mapping[EntryId, str]]:
     at = lines.find(_KEYS_PREFIX, 0, stop)
     while at != -1:
         plain = _ASCII_KEYS_PATTERN.match(lines, at + len(_KEYS_FIELD))
+        end = lines.find(b"\n", at) + 1
         if plain is not None:
             yield _decode_plain_keys(plain[0])
         else:
-            start, end = lines.rfind(b"\n", 0, at) + 1, lines.find(b"\n", at) + 1
-            yield parse_trailer(lines[start:end]).keys
-        at = lines.find(_KEYS_PREFIX, at + 1, stop)
+            line = lines[lines.rfind(b"\n", 0, at) + 1 : end]
+            # The match may be a consumer named "keys", which a header lists too.
+            if line.startswith(TRAILER_PREFIX) and (keys := parse_trailer(line).keys):
+                yield keys
+        at = lines.find(_KEYS_PREFIX, end, stop)
 
 
 def trailers_with_topics(payload: bytes) -> Iterator[tuple[Trailer, Topics]]:
@@ -619,9 +622,10 @@ def search_topics(line: bytes, name_prefix: bytes) -> Iterator[tuple[bytes, Iter
     """
     # A colon follows the closing quote of every name, so a search for a name that starts with a
     # colon could mistake a closing quote for an opening one.
-    if name_prefix.startswith(b'":'):
+    offset = line.find(_TOPICS_PREFIX)
+    if offset == -1 or name_prefix.startswith(b'":'):
         return
-    offset = line.find(_TOPICS_PREFIX) + len(_TOPICS_FIELD)
+    offset += len(_TOPICS_FIELD)
     if not line.startswith(name_prefix, offset + 1):
         offset = line.find(b"]," + name_prefix, offset) + 1
     stop = offset + _TOPIC_SEARCH_BYTES_MAX
