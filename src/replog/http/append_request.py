@@ -2,7 +2,18 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from replog.node.pending_requests import AppendCommand
+
+
+class EncodedBatch(msgspec.Struct, frozen=True, gc=False):
+    """The body of a batch, with the key and the topic that are given outside it."""
+
+    body: bytes
+    is_ndjson: bool
+    key: str | None
+    topic: str | None
 
 
 class AppendRequest(AppendCommand, frozen=True, gc=False):
@@ -11,10 +22,13 @@ class AppendRequest(AppendCommand, frozen=True, gc=False):
     Attributes:
         timeout_s: 0 responds as soon as the master has stored the append. None waits forever.
         is_batch: The request was a batch, even of one entry, and gets a batch response.
+        original: The batch as the client sent it, if encoding it again for the master could exceed
+            a limit. A JSON message can double in size as a string, and conditions fill the query.
     """
 
     timeout_s: float | None = None
     is_batch: bool = False
+    original: EncodedBatch | None = None
 
 
 def expand_batch_key(key: str, count: int) -> tuple[str | None, ...]:

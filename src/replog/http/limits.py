@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from replog.core.append.deduplication import KEY_WINDOW_ENTRIES
 from replog.core.errors import ConfigurationError
 from replog.http.problems import http_error
 from replog.storage.format import BATCH_BYTES_MAX
@@ -40,6 +41,7 @@ class Limits:
         batch_entries_max: Entries per batch (413).
         batch_bytes_max: The body size of a batch (413).
         followers_max: Concurrent subscribers, counting both streams and long polls (503).
+        key_window: How many recent entries have their idempotency keys remembered.
     """
 
     message_bytes_max: int = 1024 * 1024
@@ -48,6 +50,7 @@ class Limits:
     batch_entries_max: int = 10_000
     batch_bytes_max: int = 16 * 1024 * 1024
     followers_max: int = 2_000
+    key_window: int = KEY_WINDOW_ENTRIES
 
     @property
     def body_bytes_max(self) -> int:

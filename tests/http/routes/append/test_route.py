@@ -288,7 +288,7 @@ async def test_finished_append_releases_its_message(disconnects):
     request = AppendRequest((HELLO,))
     before = sys.getrefcount(request)
     finished = asyncio.Event()
-    route = AppendRoute(node, Limits(), None, Forwarder(node, PeerClient(), Limits()), Access())
+    route = AppendRoute(node, Limits(), None, Forwarder(node, PeerClient()), Access())
     append = AppendInProgress(route, request, 9, lambda *_: finished.set(), may_forward=True)
     assert (route.waiting.count, route.waiting.size) == (1, 9)
     append.begin(None)

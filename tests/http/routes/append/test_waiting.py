@@ -179,7 +179,7 @@ async def test_unread_response_does_not_count_as_bytes_in_flight(*, is_refused):
     node = FakeNode()
     if is_refused:
         node.refusal = Refused(RefusalReason.STOPPING, "The node stops.")
-    appends = AppendRoute(node, Limits(), None, Forwarder(node, PeerClient(), Limits()), Access())
+    appends = AppendRoute(node, Limits(), None, Forwarder(node, PeerClient()), Access())
     is_sending = asyncio.Event()
 
     async def receive():

@@ -7,5 +7,6 @@ scanner     reads a JSON object field by field, for the strict reader
 validation  checks the fields, and builds an `AppendRequest`
 options     the write concern, timeout, idempotency key, condition and topic
 schemas     describes the body in the OpenAPI document
+forwarding  sends an append to the master, and retries it with an idempotency key
 acks        `GET /logs/{id}/acks`
 """

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
+from urllib.parse import urlencode
 
-import msgspec
 from starlette.types import Receive, Scope, Send
 
 from replog.core.effects import RefusalReason, Refused
 from replog.core.errors import StorageError
 from replog.core.types import EntryId, NodeId
+from replog.core.write_concern import WriteConcern
 from replog.http.api_schema import (
     Parameters,
     describe_json_response,
@@ -19,7 +21,13 @@ from replog.http.api_schema import (
     seconds_parameter,
 )
 from replog.http.body import discard_body
-from replog.http.forwarding import FORWARDING_OPT_IN_HEADER, Forwarder
+from replog.http.forwarding import (
+    FORWARDING_OPT_IN_HEADER,
+    LOG_MASTER_HEADER_DOC,
+    MASTER_WAIT_TIMEOUT_S,
+    ForwardedRequest,
+    Forwarder,
+)
 from replog.http.limits import Limits
 from replog.http.problems import (
     PROBLEMS,
@@ -28,9 +36,14 @@ from replog.http.problems import (
     raise_if_trimmed,
     translate_read_error,
 )
-from replog.http.responses import JSON_HEADER, NO_STORE_HEADER, send_response
+from replog.http.responses import (
+    LOGS_PATH_PREFIX,
+    CompleteResponse,
+    complete_json_response,
+    send_response,
+)
 from replog.http.routes.append.options import KEY_PARAMETER, WRITE_CONCERN_PARAMETER
-from replog.http.routes.append.route import LOG_MASTER_HEADER_DOC, refusal_to_problem
+from replog.http.routes.append.route import refusal_to_problem
 from replog.node.node import Node
 from replog.node.status import BatchOfEntry, Holder, Receipt, Role
 
@@ -130,16 +143,37 @@ class AcksRoute:
 
         Raises: HttpError.
         """
-        must_forward = self._node.role is not Role.MASTER
-        if must_forward and not self._forwarder.should_forward(scope["headers"]):
-            raise HttpError(_ask_the_master_problem(self._node.master_url))
+        node, headers = self._node, scope["headers"]
+        if node.role is not Role.MASTER and not self._forwarder.should_forward(headers):
+            raise HttpError(_ask_the_master_problem(node.master_url))
         await discard_body(receive)
         entry_id = EntryId(_ID_PARAMETER.parse_or_raise(id_text))
         params = PARAMETERS.parse(scope["query_string"])
         concern, wait_s = WRITE_CONCERN_PARAMETER(params), _WAIT_PARAMETER(params) or 0.0
         key = _KEY_PARAMETER(params)
-        if must_forward and await self._forward_to_master(scope, send, wait_s):
-            return
+        clock = asyncio.get_running_loop().time
+        started_at = clock()
+
+        def remaining_s() -> float:
+            return round(max(0.0, wait_s - (clock() - started_at)), 2)
+
+        def make_request() -> ForwardedRequest:
+            query = urlencode({**params, _WAIT_PARAMETER.name: remaining_s()})
+            return ForwardedRequest("GET", f"{LOGS_PATH_PREFIX}{entry_id}/acks?{query}")
+
+        response = await self._forwarder.on_master(
+            scope,
+            make_request,
+            lambda: self._serve_locally(entry_id, concern, key, remaining_s()),
+            timeout_s=wait_s + MASTER_WAIT_TIMEOUT_S,
+            is_repeatable=True,
+        )
+        await send_response(send, response.status, response.headers, response.body)
+
+    async def _serve_locally(
+        self, entry_id: EntryId, concern: WriteConcern | None, key: str | None, wait_s: float
+    ) -> CompleteResponse | None:
+        """Respond as the master. Return None if the request must go to the next master."""
         raise_if_trimmed(entry_id, self._node.first_id)
         if self._waiting_count >= self.waiting_max:
             raise HttpError(self._overloaded_problem())
@@ -152,16 +186,12 @@ class AcksRoute:
             raise translate_read_error(error) from error
         finally:
             self._waiting_count -= 1
-        if isinstance(receipt, Refused):
-            has_stepped_down = (
-                receipt.reason is RefusalReason.SUPERSEDED and self._node.has_failover
-            )
-            if has_stepped_down and await self._forward_to_master(scope, send, wait_s):
-                return
-            raise HttpError(self._refusal_problem(receipt))
-        body = msgspec.json.encode(receipt)
-        length = (b"content-length", b"%d" % len(body))
-        await send_response(send, 200, (JSON_HEADER, NO_STORE_HEADER, length), body)
+        if not isinstance(receipt, Refused):
+            return complete_json_response(receipt)
+        is_master_changing = receipt.reason in (RefusalReason.SUPERSEDED, RefusalReason.NOT_READY)
+        if is_master_changing and self._node.has_failover:
+            return None
+        raise HttpError(self._refusal_problem(receipt))
 
     async def _require_key(self, entry_id: EntryId, key: str) -> None:
         """Raise `unknown-id` unless the entry was appended with `key`.
@@ -174,13 +204,6 @@ class AcksRoute:
                 "got this id, the log has lost it: append it again with the same key."
             )
             raise HttpError(self._refusal_problem(Refused(RefusalReason.UNKNOWN_ID, detail)))
-
-    async def _forward_to_master(self, scope: Scope, send: Send, wait_s: float) -> bool:
-        """Relay the master's response, or return False if this node has become the master."""
-        response = await self._forwarder.forward_acks_query(scope, wait_s)
-        if response is not None:
-            await send_response(send, response.status, response.headers, response.body)
-        return response is not None
 
     def _refusal_problem(self, refused: Refused) -> ProblemDetails:
         problem = refusal_to_problem(refused)

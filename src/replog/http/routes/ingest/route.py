@@ -36,7 +36,7 @@ from replog.http.append_request import AppendRequest, expand_batch_key
 from replog.http.auth import Access, missing_role_error
 from replog.http.body import ClientDisconnectedError, read_body
 from replog.http.forwarding import can_forward, problem_name
-from replog.http.limits import Limits
+from replog.http.limits import ENTRY_LOG_OVERHEAD_BYTES, Limits
 from replog.http.problems import PROBLEMS, HttpError, ProblemDetails, ProblemType, http_error
 from replog.http.responses import (
     INGEST_PATH,
@@ -129,6 +129,8 @@ class _AppendResponse(msgspec.Struct, frozen=True):
     last: int = 0
     id: int = 0
     detail: str = ""
+    log: _AppendResponse | None = None
+    """The entry, with its `id`, if the append was not a batch."""
 
 
 @dataclass(slots=True)
@@ -150,6 +152,8 @@ class _IngestProgress:
             result = _AppendResponse(result.id, result.id)
         elif response.status != 200:
             return _failure_response(response, name, result.detail, stored_count=self.count)
+        elif result.log is not None:
+            result = _AppendResponse(result.log.id, result.log.id)
         self.first, self.last = self.first or result.first, result.last
         self.count += len(batch.messages)
         self.truncated += batch.truncated
@@ -194,7 +198,7 @@ class IngestRoute:
             if batches and len(batches) == 1 and not (batch := batches[0]).truncated:
                 progress = _IngestProgress(delivery)
                 return self._appends.begin_parsed_request(
-                    _append_request(batch, delivery),
+                    _append_request(batch, delivery, self._limits),
                     batch.size,
                     lambda response: on_response(
                         progress.add(batch, response) or progress.success_response()
@@ -281,7 +285,7 @@ class IngestRoute:
         node = self._appends.node
         may_forward = can_forward(delivery.fields)
         is_forwardable = may_forward and (node.has_failover or node.master_url is not None)
-        request = _append_request(batch, delivery)
+        request = _append_request(batch, delivery, self._limits)
         if node.role is Role.MASTER or is_forwardable:
             try:
                 return await self._appends.submit(
@@ -320,14 +324,15 @@ def _parse_delivery(raw_path: bytes, query: bytes, fields: Mapping[bytes, bytes]
     return delivery
 
 
-def _append_request(batch: IngestBatch, delivery: Delivery) -> AppendRequest:
+def _append_request(batch: IngestBatch, delivery: Delivery, limits: Limits) -> AppendRequest:
     count = len(batch.messages)
     return AppendRequest(
         tuple(batch.messages),
         concern=None,
         timeout_s=APPEND_TIMEOUT_S,
         keys=() if batch.key is None else expand_batch_key(batch.key, count),
-        is_batch=True,
+        # One record may exceed the limit of a batch. The master then accepts it only on its own.
+        is_batch=count > 1 or batch.size + ENTRY_LOG_OVERHEAD_BYTES <= limits.batch_body_bytes_max,
         topics=(delivery.topic,) * count,
     )
 
