@@ -25,6 +25,7 @@ class Connection:
 
     def __init__(self, port, *, receive_buffer=None):
         self.socket = socket.socket()
+        self.sent_bytes = 0
         self._buffer = b""
         try:
             if receive_buffer is not None:
@@ -43,11 +44,12 @@ class Connection:
 
     def send(self, data):
         self.socket.sendall(data)
+        self.sent_bytes += len(data)
 
     def send_repeatedly(self, data):
         """Send `data` up to a thousand times, which is more than the server should accept."""
         for _ in range(1000):
-            self.socket.sendall(data)
+            self.send(data)
 
     def request(self, method, target, body=None, headers=None):
         self.send(request_bytes(method, target, body, headers))

@@ -5,6 +5,7 @@ import threading
 from collections import defaultdict
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from unittest.mock import patch
 
 import httpx2
@@ -14,17 +15,34 @@ from replog.http.app import create_app
 from replog.http.limits import ClientTimeouts, Limits
 from replog.http.peer_client import NoResponseError, PeerClient
 from replog.http.server import listener
-from replog.http.server.connection import BufferBudget, ServerState, SharedBodyBudget
+from replog.http.server.connection import BufferBudget, HttpProtocol, ServerState, SharedBodyBudget
 from replog.node.status import Role
 from tests.http.fake_node import FakeNode
 from tests.http.raw import Connection, request_bytes
+from tests.http.server_clock import ManualClock
 from tests.support.cluster import UNUSED_TLS
 from tests.support.waiting import DEADLINE_S, wait_until
 
-LONG_TIMEOUTS = ClientTimeouts(
-    headers_s=DEADLINE_S, body_s=DEADLINE_S, unread_response_s=DEADLINE_S
-)
-"""Long timeouts, because a test's client can be slow on a busy machine."""
+TIMEOUTS = ClientTimeouts(headers_s=100, body_s=110, idle_s=120, unread_response_s=300)
+"""They differ so that a test can tell which one expired. They are long because the TLS handshake
+and the kernel use real time.
+"""
+
+
+class _CountingProtocol(HttpProtocol):
+    """Records in `received_bytes` how much each plaintext connection, by client, has read."""
+
+    def __init__(self, received_bytes, server_state):
+        super().__init__(server_state)
+        self._received_bytes = received_bytes
+
+    def connection_made(self, transport):
+        super().connection_made(transport)
+        self._received_bytes[self.client] = 0
+
+    def data_received(self, data):
+        super().data_received(data)
+        self._received_bytes[self.client] += len(data)
 
 
 class _RestrictedPeerClient(PeerClient):
@@ -70,15 +88,17 @@ class PooledServer:
 
 
 class Server:
-    """A running server. Access its `node` only through `on_loop`."""
+    """A running server. Access its `node` only through `on_loop`.
+
+    Its client timeouts expire only when the test advances `clock`.
+    """
 
     def __init__(
         self,
         role,
         *,
         limits=None,
-        timeouts=LONG_TIMEOUTS,
-        sweep_interval_s=1.0,
+        timeouts=TIMEOUTS,
         grace_s=0.5,
         default_timeout_s=None,
         certificate=None,
@@ -86,10 +106,8 @@ class Server:
         self._role = role
         self._limits = limits or Limits()
         self._default_timeout_s = default_timeout_s
-        self._serve_options = {
-            "timeouts": timeouts, "sweep_interval_s": sweep_interval_s, "grace_s": grace_s,
-            "certificate": certificate,
-        }  # fmt: skip
+        self._serve_options = {"timeouts": timeouts, "grace_s": grace_s, "certificate": certificate}
+        self._received_bytes = {}
         self._is_listening = threading.Event()
         self._is_stop_requested = False
         self.allowed_urls = set()
@@ -124,6 +142,7 @@ class Server:
                 connection.abort()
             await asyncio.sleep(0.001)
         self.allowed_urls.clear()
+        self._received_bytes.clear()
         self.state.app, self.state.buffer_budget = self.app, BufferBudget()
         self.state.shared_body_budget = SharedBodyBudget()
         subscribers = self.app.log_routes.subscribers
@@ -139,6 +158,17 @@ class Server:
 
     def connect(self, *, receive_buffer=None):
         return Connection(self.port, receive_buffer=receive_buffer)
+
+    def wait_until_received(self, *connections):
+        """Wait until the server has accepted these connections and read all that they sent."""
+        wait_until(
+            lambda: all(
+                self._received_bytes.get(connection.socket.getsockname()) == connection.sent_bytes
+                for connection in connections
+            ),
+            "the server reads what was sent",
+            poll_interval_s=0.002,
+        )
 
     def request(self, *arguments, **options):
         """Send a request on a new connection."""
@@ -217,6 +247,7 @@ class Server:
     async def _serve(self):
         self._loop = asyncio.get_running_loop()
         self._stop = asyncio.Event()
+        self.clock = ManualClock()
         self.node = FakeNode(self._role)
         self._peer_client = _RestrictedPeerClient(self.allowed_urls)
         self.app = create_app(
@@ -225,13 +256,15 @@ class Server:
             default_timeout_s=self._default_timeout_s,
             peer_client=self._peer_client,
         )
-        with patch.object(listener, "ServerState", self._capture_state):
+        protocol = partial(_CountingProtocol, self._received_bytes)
+        with patch.multiple(listener, ServerState=self._capture_state, HttpProtocol=protocol):
             serving = asyncio.ensure_future(
                 listener.serve(
                     self.app,
                     self.node,
                     port=0,
                     stop=self._stop,
+                    clock=self.clock,
                     on_listening=self._capture_port,
                     **self._serve_options,
                 )

@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable
 from typing import TypeVar
 
 T = TypeVar("T")
 
-DEADLINE_S = 30.0
+TIME_SCALE = float(os.environ.get("REPLOG_TEST_TIME_SCALE", "1"))
+"""Multiplies the real deadlines that tests must meet. Raise it on a very slow machine."""
+
+
+def scaled(seconds: float) -> float:
+    """Return a real timeout that a test waits out, although some work must finish within it.
+
+    Use it only where no clock can be advanced. A timeout that only has to expire needs no scale.
+    """
+    return seconds * TIME_SCALE
+
+
+DEADLINE_S = scaled(30.0)
 """Far longer than any awaited event takes, so reaching it means the event never happens."""
 
 FIRST_PAUSE_S = 0.02

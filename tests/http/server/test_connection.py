@@ -1,5 +1,6 @@
 """A single connection: timeouts, limits and invalid HTTP."""
 
+import asyncio
 import logging
 import threading
 import time
@@ -9,139 +10,122 @@ from itertools import pairwise
 import pytest
 
 from replog.http.limits import ClientTimeouts
-from replog.http.server import connection as protocol
-from replog.http.server import listener
-from replog.http.server.connection import HttpProtocol
-from replog.http.server.listener import SWEEP_INTERVAL_S
+from replog.http.server import clock, listener
+from replog.http.server.clock import SWEEP_INTERVAL_S
+from replog.http.server.connection import DISCARD_TIMEOUT_S, HttpProtocol
 from replog.http.server.parser import CHUNKS_PER_CALL_MAX
 from tests.http.each import each
 from tests.http.raw import request_bytes
-from tests.http.server_pool import PooledServer
+from tests.http.server_pool import TIMEOUTS
 from tests.support.waiting import DEADLINE_S, wait_until
 
-LONG_TIMEOUT_S = 3600.0
+HELLO = b'{"message":"x"}'
 
 
-def _server_with(**timeouts):
-    merged = {
-        "headers_s": LONG_TIMEOUT_S,
-        "body_s": LONG_TIMEOUT_S,
-        "idle_s": LONG_TIMEOUT_S,
-        **timeouts,
-    }
-    return PooledServer(
-        timeouts=ClientTimeouts(
-            headers_s=merged["headers_s"],
-            body_s=merged["body_s"],
-            idle_s=merged["idle_s"],
-        ),
-        sweep_interval_s=0.02,
+def is_open(server, connection):
+    """Return whether the server keeps the connection open."""
+    address = connection.socket.getsockname()
+    return server.on_loop(
+        lambda: any(
+            one.client == address and not one.is_closing for one in server.state.connections
+        )
     )
 
 
-def test_stalled_headers_get_408_and_the_connection_closes():
-    with _server_with(headers_s=0.1) as server, server.connect() as connection:
+def expire(server, connection, timeout_s):
+    """Advance the clock, and check that the connection closes after `timeout_s` but not before."""
+    server.wait_until_received(connection)
+    server.clock.advance(timeout_s)
+    assert is_open(server, connection)
+    server.clock.advance_past(0)
+    assert not is_open(server, connection)
+
+
+def test_stalled_headers_get_408_and_the_connection_closes(master):
+    with master.connect() as connection:
         connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Le")
+        expire(master, connection, TIMEOUTS.headers_s)
         response = connection.read_response()
         assert (response.status, response.headers["connection"]) == (408, "close")
         assert response.problem()["type"] == "/problems/request-timeout"
         assert connection.is_closed()
 
 
-def test_stalled_body_gets_408_and_nothing_is_stored(caplog):
+@each("sent_bytes", [10, 10_000])
+def test_stalled_body_gets_408_and_nothing_is_stored(master, caplog, sent_bytes):
+    """The larger part is enough to start the request, which then holds memory."""
     caplog.set_level(logging.INFO, logger="replog.http")
-    with _server_with(body_s=0.1) as server, server.connect() as connection:
-        connection.send(b'POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 15\r\n\r\n{"message":')
+    caplog.clear()
+    with master.connect() as connection:
+        connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 20000\r\n\r\n")
+        connection.send(b" " * sent_bytes)
+        expire(master, connection, TIMEOUTS.body_s)
         response = connection.read_response()
         assert (response.status, response.headers["connection"]) == (408, "close")
         assert response.problem()["retryable"] is True
         assert connection.is_closed()
-        assert server.node.append_calls == []
+        assert master.node.append_calls == []
         wait_until(
-            lambda: server.app.log_routes.appends.bytes_in_flight == 0,
+            lambda: master.app.log_routes.appends.bytes_in_flight == 0,
             "the body's bytes are released",
         )
     [line] = [text for text in caplog.messages if "refused" in text]
     assert line.startswith("append refused, nothing stored: The body stopped arriving")
 
 
-def test_trickling_body_does_not_count_as_progress():
-    with _server_with(body_s=0.1) as server, server.connect() as connection:
-        connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n")
-        connection.socket.settimeout(0.01)
-        received = b""
-        while not received:
-            connection.send(b" ")
-            try:
-                received = connection.socket.recv(1000)
-            except TimeoutError:
-                continue
-        assert received.startswith(b"HTTP/1.1 408 ")
-
-
-def test_half_received_body_does_not_get_a_second_deadline(monkeypatch):
-    """Data from the start of the body does not count as progress when the deadline is reached."""
-    sweeps = 0
-    sweep, data_received = HttpProtocol.sweep, HttpProtocol.data_received
-
-    def count(self):
-        nonlocal sweeps
-        sweeps += 1
-        return sweep(self)
-
-    def count_from_here(self, data):
-        nonlocal sweeps
-        sweeps = 0
-        data_received(self, data)
-
-    monkeypatch.setattr(HttpProtocol, "sweep", count)
-    monkeypatch.setattr(HttpProtocol, "data_received", count_from_here)
-    with _server_with(body_s=0.2) as server, server.connect() as connection:
-        half = b"x" * 10_000
-        connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 20000\r\n\r\n" + half)
-        assert connection.read_response().status == 408
-        assert sweeps <= 10 + 2  # ten sweeps of 0.02 s, plus the first and the last one
+@each(("chunk_bytes", "status"), [(1, 408), (TIMEOUTS.body_progress_bytes_min, 200)])
+def test_only_a_body_that_arrives_fast_enough_extends_its_deadline(master, chunk_bytes, status):
+    body = HELLO.ljust(3 * TIMEOUTS.body_progress_bytes_min)
+    request = request_bytes("POST", "/logs", body)
+    with master.connect() as connection:
+        connection.send(request[: -len(body)])
+        for start in (0, chunk_bytes):
+            connection.send(body[start : start + chunk_bytes])
+            master.wait_until_received(connection)
+            master.clock.advance(TIMEOUTS.body_s)
+        if status == 200:
+            connection.send(body[2 * chunk_bytes :])
+        assert connection.read_response().status == status
 
 
 @each("framing", [b"Content-Length: 1000000000", b"Transfer-Encoding: chunked"])
-def test_endless_refused_body_is_discarded_only_briefly(framing, monkeypatch):
-    monkeypatch.setattr(protocol, "DISCARD_TIMEOUT_S", 0.1)
-    with _server_with() as server, server.connect() as connection:
+def test_endless_refused_body_is_discarded_only_briefly(master, framing):
+    with master.connect() as connection:
         connection.send(b"POST /nowhere HTTP/1.1\r\nHost: x\r\n%b\r\n\r\n" % framing)
         assert connection.read_response().status == 404
+        expire(master, connection, DISCARD_TIMEOUT_S)
         assert connection.is_closed()
 
 
-def test_idle_connection_is_closed_without_a_response():
-    with _server_with(idle_s=0.1) as server, server.connect() as reads, server.connect() as appends:
-        assert reads.request("GET", "/logs").status == 200
-        assert appends.append(b'{"message":"x"}').status == 200
-        assert reads.is_closed()
-        assert appends.is_closed()
+def test_connection_stays_open_after_a_refused_body_has_ended(master):
+    with master.connect() as connection:
+        connection.send(b"POST /nowhere HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
+        assert connection.read_response().status == 404
+        connection.send(b"0\r\n\r\n")
+        expire(master, connection, TIMEOUTS.idle_s)
 
 
-def test_fast_path_append_counts_as_a_request_for_the_idle_timeout():
-    with (
-        _server_with(headers_s=0.1) as server,
-        server.connect() as first,
-        server.connect() as second,
-    ):
-        for connection in (first, second):  # The second head is served from the cache.
-            assert connection.append(b'{"message":"x"}').status == 200
-        with server.connect() as silent:
-            assert silent.is_closed(), "idle connections time out"
-        assert second.append(b'{"message":"x"}').status == 200
+def test_refused_body_that_never_arrives_closes_its_connection(master):
+    with master.connect() as connection:
+        connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 30000000\r\n\r\n")
+        assert connection.read_response().status == 413
+        expire(master, connection, TIMEOUTS.body_s)
+        assert connection.is_closed()
 
 
-def test_connection_without_a_request_gets_the_header_timeout():
-    with (
-        _server_with(headers_s=0.1) as server,
-        server.connect() as active,
-        server.connect() as silent,
-    ):
-        assert active.request("GET", "/logs").status == 200
+@each(("method", "body"), [("GET", None), ("POST", HELLO), ("POST", HELLO)])
+def test_idle_connection_is_closed_without_a_response(master, method, body):
+    """The head of the second append is served from the cache."""
+    with master.connect() as connection:
+        assert connection.request(method, "/logs", body).status == 200
+        expire(master, connection, TIMEOUTS.idle_s)
+        assert connection.is_closed()
+
+
+def test_connection_without_a_request_gets_the_header_timeout(master):
+    with master.connect() as silent:
+        expire(master, silent, TIMEOUTS.headers_s)
         assert silent.is_closed()
-        assert active.request("GET", "/logs").status == 200
 
 
 def test_stalled_client_is_disconnected_within_15_seconds_by_default():
@@ -151,30 +135,29 @@ def test_stalled_client_is_disconnected_within_15_seconds_by_default():
         assert seconds + 2 * SWEEP_INTERVAL_S < 15
 
 
-def test_a_refused_body_that_never_comes_closes_its_connection():
-    with _server_with(body_s=0.1) as server, server.connect() as connection:
-        connection.send(
-            b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 90000000\r\n"
-            b"Content-Type: text/plain\r\n\r\n"
-        )
-        assert connection.read_response().status == 413
-        assert connection.is_closed()
-
-
 @each("count", [1, 2])
-def test_waiting_append_has_no_deadline_even_with_a_pipelined_request(count):
+def test_waiting_append_has_no_deadline_even_with_a_pipelined_request(master, count):
     """The pipelined body has arrived, and is only waiting for its turn."""
-    with _server_with(headers_s=0.02, body_s=0.02, idle_s=0.02) as server:
-        server.node.reachable = 1
-        with server.connect() as waiting:
-            waiting.send(request_bytes("POST", "/logs", b'{"message":"x"}') * count)
-            for _ in range(3):
-                with server.connect() as idle:
-                    assert idle.is_closed(), "idle connections time out"
-            server.on_loop(server.node.release)
-            server.on_loop(lambda: setattr(server.node, "reachable", 3))
-            for _ in range(count):
-                assert waiting.read_response().status == 200
+    master.node.reachable = 1
+    with master.connect() as waiting:
+        waiting.send(request_bytes("POST", "/logs", HELLO) * count)
+        master.wait_until_received(waiting)
+        master.clock.advance_past(TIMEOUTS.unread_response_s)
+        master.on_loop(lambda: setattr(master.node, "reachable", 3))
+        master.on_loop(master.node.release)
+        for _ in range(count):
+            assert waiting.read_response().status == 200
+
+
+async def test_real_clock_ticks_until_the_stop(monkeypatch):
+    monkeypatch.setattr(clock, "SWEEP_INTERVAL_S", 0.01)
+    stop, ticked_at = asyncio.Event(), []
+    async for _ in clock.real_time(stop):
+        ticked_at.append(time.monotonic())
+        if len(ticked_at) == 4:
+            stop.set()
+    assert len(ticked_at) == 4
+    assert ticked_at[-1] - ticked_at[1] > 0.005
 
 
 def test_trailers_are_not_treated_as_headers(master):
@@ -269,7 +252,7 @@ def test_header_limit_applies_to_a_request_after_a_body(master):
         assert connection.read_response().status == 431
 
 
-def test_sweep_pauses_between_groups_of_connections(monkeypatch):
+def test_sweep_pauses_between_groups_of_connections(master, monkeypatch):
     """Sweeping 10,000 idle connections must not delay an append.
 
     A loop that only yields keeps the GIL from the thread that calls fsync.
@@ -284,21 +267,23 @@ def test_sweep_pauses_between_groups_of_connections(monkeypatch):
     monkeypatch.setattr(listener, "SWEEP_GROUP_SIZE", 1)
     monkeypatch.setattr(listener, "SWEEP_PAUSE_S", 0.01)
     monkeypatch.setattr(HttpProtocol, "sweep", record_sweep)
-    with _server_with(headers_s=0.1) as server, ExitStack() as stack:
-        idle = [stack.enter_context(server.connect()) for _ in range(7)]
-        assert all(connection.is_closed() for connection in idle)
-    assert len(swept_at) > 7
+    with ExitStack() as stack:
+        master.wait_until_received(*(stack.enter_context(master.connect()) for _ in range(4)))
+        master.clock.advance(SWEEP_INTERVAL_S)
+    assert len(swept_at) == 4
     assert min(later - sooner for sooner, later in pairwise(swept_at)) > 0.005
 
 
-def test_a_stop_does_not_wait_for_a_sweep(monkeypatch):
+def test_a_stop_does_not_wait_for_a_sweep(master, monkeypatch):
     swept = threading.Event()
     monkeypatch.setattr(listener, "SWEEP_GROUP_SIZE", 1)
-    monkeypatch.setattr(listener, "SWEEP_PAUSE_S", LONG_TIMEOUT_S)
+    monkeypatch.setattr(listener, "SWEEP_PAUSE_S", 3600.0)
     monkeypatch.setattr(HttpProtocol, "sweep", lambda _: swept.set())
-    with _server_with() as server, server.connect():
+    with master.connect() as connection:
+        master.wait_until_received(connection)
+        master.clock.start_advancing(SWEEP_INTERVAL_S)
         assert swept.wait(DEADLINE_S)
-        server.stop()
+        master.stop()
 
 
 def test_connection_limit_evicts_the_oldest_idle_connection(master, monkeypatch):

@@ -4,7 +4,6 @@ import gc
 import json
 import socket
 import sys
-import threading
 import weakref
 from contextlib import ExitStack
 from functools import partial
@@ -13,47 +12,20 @@ import pytest
 
 from replog.core.types import EntryId
 from replog.http.limits import ClientTimeouts
-from replog.http.server.connection import BUDGET_EXEMPT_BYTES, HttpProtocol
+from replog.http.server.connection import BUDGET_EXEMPT_BYTES
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.raw import request_bytes
-from tests.http.server_pool import PooledServer
+from tests.http.server_pool import TIMEOUTS, PooledServer
 from tests.support.subscribers import Stream, open_stream
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import wait_until
 
 READ = request_bytes("GET", "/logs")
 LINK = {"Connection": "Upgrade", "Upgrade": "replog-link/1"}
-LONG_TIMEOUT_S = 3600.0
+MIB = 1024 * 1024
 SIZE = 6_000_000
 
-
-@pytest.fixture
-def connection_lost(monkeypatch):
-    """An event that is set when the server drops a connection, even if the client cannot tell."""
-    connection_lost = threading.Event()
-    original = HttpProtocol.connection_lost
-
-    def record_loss(self, exc):
-        original(self, exc)
-        connection_lost.set()
-
-    monkeypatch.setattr(HttpProtocol, "connection_lost", record_loss)
-    return connection_lost
-
-
-needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP_USER_TIMEOUT")
-
-
-def _server_with(*, unread_response_s, idle_s=LONG_TIMEOUT_S):
-    return PooledServer(
-        timeouts=ClientTimeouts(
-            headers_s=LONG_TIMEOUT_S,
-            body_s=LONG_TIMEOUT_S,
-            idle_s=idle_s,
-            unread_response_s=unread_response_s,
-        ),
-        sweep_interval_s=0.02,
-    )
+needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP options")
 
 
 def _fill(server):
@@ -62,107 +34,92 @@ def _fill(server):
     server.node.lines = [entry_line(EntryId(1), encode_message("x" * SIZE))]
 
 
-def test_unread_responses_close_a_pipelined_connection(connection_lost):
-    with (
-        _server_with(unread_response_s=0.1) as server,
-        server.connect(receive_buffer=65536) as connection,
-    ):
-        _fill(server)
-        connection.send(READ * 3)
-        assert connection_lost.wait(DEADLINE_S)
+def _expire_unread_response(server):
+    """Wait until a response is stuck, and advance the clock until its connection is dropped."""
+    connections = server.state.connections
+    wait_until(
+        lambda: server.on_loop(lambda: any(not one.is_drained for one in connections)),
+        "the response waits for the client",
+    )
+    server.clock.advance(TIMEOUTS.unread_response_s)
+    assert connections, "no shorter timeout applies"
+
+    def is_dropped():  # The timeout restarts for as long as the kernel accepts more data.
+        server.clock.advance_past(TIMEOUTS.unread_response_s)
+        return not connections
+
+    wait_until(is_dropped, "the server drops the connection")
+
+
+@each("pipelined", [b"", READ, request_bytes("POST", "/logs", b'{"message":"x"}')])
+def test_unread_response_closes_the_connection_before_any_pipelined_request(master, pipelined):
+    with master.connect(receive_buffer=65536) as connection:
+        _fill(master)
+        connection.send(READ + pipelined)
+        _expire_unread_response(master)
         assert len(connection.read_to_end()) < SIZE
+        assert len(master.node.lines) == 1
 
 
-def test_append_after_an_unread_response_is_not_stored(connection_lost):
-    with (
-        _server_with(unread_response_s=0.1) as server,
-        server.connect(receive_buffer=65536) as connection,
-    ):
-        _fill(server)
-        connection.send(READ + request_bytes("POST", "/logs", b'{"message":"x"}'))
-        assert connection_lost.wait(DEADLINE_S)
-        assert len(server.node.lines) == 1
-
-
-def test_idle_connection_with_an_unread_response_is_closed(connection_lost):
-    with (
-        _server_with(unread_response_s=0.1, idle_s=0.1) as server,
-        server.connect(receive_buffer=65536) as connection,
-    ):
-        _fill(server)
-        connection.send(READ)
-        assert connection_lost.wait(DEADLINE_S)
-        assert len(connection.read_to_end()) < SIZE
-
-
-@pytest.mark.parametrize("target", ["/logs", "/logs/1", "/logs/stream?from=1"])
-def test_unread_stream_is_aborted_and_frees_its_slot(connection_lost, target):
-    with (
-        _server_with(unread_response_s=0.1) as server,
-        server.connect(receive_buffer=65536) as connection,
-    ):
-        _fill(server)
-        server.node.in_memory_entries = 0
-        server.on_loop(lambda: server.node.commit_watcher.make_visible(EntryId(1)))
+@each("target", ["/logs", "/logs/1", "/logs/stream?from=1"])
+def test_unread_stream_is_aborted_and_frees_its_slot(master, target):
+    with master.connect(receive_buffer=65536) as connection:
+        _fill(master)
+        master.node.in_memory_entries = 0
+        master.on_loop(lambda: master.node.commit_watcher.make_visible(EntryId(1)))
         connection.send(request_bytes("GET", target))
-        assert connection_lost.wait(DEADLINE_S)
-        routes = server.app.log_routes
-        wait_until(lambda: server.node.open_reads == 0, "the read is released")
+        _expire_unread_response(master)
+        routes = master.app.log_routes
+        wait_until(lambda: master.node.open_reads == 0, "the read is released")
         wait_until(lambda: routes.streams.subscribers.count == 0, "the subscriber is released")
         assert len(connection.read_to_end()) < SIZE
 
 
-def test_subscriber_with_a_constant_backlog_is_not_treated_as_stalled():
-    with (
-        _server_with(unread_response_s=0.1) as server,
-        server.connect(receive_buffer=65536) as connection,
-    ):
+def test_subscriber_that_keeps_up_is_not_treated_as_stalled(master):
+    with master.connect(receive_buffer=65536) as connection:
         connection.send(request_bytes("GET", "/logs/stream?from=1"))
         assert connection.read_response(is_endless=True).status == 200
-        for number in range(1, 200):
-            server.node.lines.append(entry_line(EntryId(number), encode_message("same")))
-            server.on_loop(partial(server.node.commit_watcher.make_visible, EntryId(number)))
+        for number in range(1, 4):
+            master.node.lines.append(entry_line(EntryId(number), encode_message("same")))
+            master.on_loop(partial(master.node.commit_watcher.make_visible, EntryId(number)))
             assert b"same" in connection._read_chunk()
-
-
-@each("headers", [{}, {"Connection": "close"}])
-def test_slow_reader_gets_the_complete_response(headers):
-    """For longer than the timeouts, the server sees the connection as idle or closing."""
-    with (
-        _server_with(unread_response_s=0.6, idle_s=0.1) as server,
-        server.connect(receive_buffer=65536) as connection,
-    ):
-        _fill(server)
-        connection.send(request_bytes("GET", "/logs", None, headers))
-        received = 0
-        pause = threading.Event()
-        while data := connection.socket.recv(1 << 18):
-            received += len(data)
-            pause.wait(0.02)
-        assert received > SIZE
+            master.clock.advance_past(TIMEOUTS.unread_response_s)
 
 
 @needs_linux
-def test_client_stalled_only_in_the_kernel_buffers_is_disconnected(connection_lost):
+@each("headers", [{}, {"Connection": "close"}])
+def test_slow_reader_gets_the_complete_response(master, headers):
+    """For longer than the timeouts, the server sees the connection as idle or closing."""
+    with master.connect(receive_buffer=65536) as connection:
+        _fill(master)
+        connection.send(request_bytes("GET", "/logs", None, headers))
+        for _ in range(SIZE // MIB):
+            connection._read_exactly(MIB)  # more than the socket buffers hold
+            master.clock.advance(TIMEOUTS.unread_response_s)
+        assert connection._read_until(b"]").endswith(b'x"}]')
+
+
+@needs_linux
+def test_client_stalled_only_in_the_kernel_buffers_is_disconnected():
     """The responses fit in the socket buffers, so a sweep cannot see that they are unread."""
-    timeouts = ClientTimeouts(unread_response_s=0.3)
     with (
-        PooledServer(timeouts=timeouts, sweep_interval_s=LONG_TIMEOUT_S) as server,
+        PooledServer(timeouts=ClientTimeouts(unread_response_s=0.3)) as server,
         server.connect(receive_buffer=4096) as client,
     ):
         server.node.lines = [entry_line(EntryId(1), encode_message("x" * 20_000))]
         client.send(READ * 3)
-        assert connection_lost.wait(DEADLINE_S)
+        server.wait_until_received(client)
+        wait_until(lambda: not server.state.connections, "the kernel drops the connection")
 
 
 @needs_linux
-def test_replication_connection_has_no_unread_timeout():
-    with _server_with(unread_response_s=0.1) as server, server.connect() as link:
+def test_replication_connection_has_no_unread_timeout(master):
+    with master.connect() as link:
         link.send(request_bytes("GET", "/replication", None, LINK))
-        wait_until(lambda: server.node.links == 1, "the replication connection is established")
-        [transport] = server.node.transports
+        wait_until(lambda: master.node.links == 1, "the replication connection is established")
+        [transport] = master.node.transports
         accepted = transport.get_extra_info("socket")
-        timeout = server.on_loop(
+        timeout = master.on_loop(
             lambda: accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
         )
         assert timeout == 0
@@ -215,14 +172,11 @@ def test_response_counts_against_the_budget_until_read_or_disconnected(master, b
 # --- large responses ----------------------------------------------------------------------------
 
 
-MIB = 1024 * 1024
-
-
 @pytest.fixture
 def large():
-    """An 8 MB log, which exceeds the socket buffers, on a server with a long read timeout."""
+    """A server with an 8 MB log, which exceeds the socket buffers."""
     message = encode_message("x" * 50_000)
-    with PooledServer(timeouts=ClientTimeouts(unread_response_s=3600)) as server:
+    with PooledServer() as server:
         server.node.lines = [entry_line(EntryId(entry_id), message) for entry_id in range(1, 161)]
         server.node.chunk_entries = 20
         server.state.buffer_budget.limit = 3 * MIB
@@ -235,6 +189,7 @@ def test_large_reads_evict_the_longest_stalled_client(large):
         stalled = [stack.enter_context(large.connect(receive_buffer=65536)) for _ in range(6)]
         for connection in stalled:
             connection.send(request_bytes("GET", "/logs"))
+        large.wait_until_received(*stalled)
         wait_until(lambda: large.node.open_reads in (2, 3), "the stalled readers are disconnected")
         assert len(json.loads(large.request("GET", "/logs").body)) == 160
         for connection in stalled[:3]:

@@ -9,10 +9,9 @@ from http.client import HTTPSConnection
 import pytest
 
 from replog.core.types import EntryId
-from replog.http.limits import ClientTimeouts
 from replog.storage.format import encode_message, entry_line
 from replog.tls import Certificate
-from tests.http.server_pool import PooledServer
+from tests.http.server_pool import TIMEOUTS, PooledServer
 from tests.support.certificates import Authority
 from tests.support.subscribers import Stream
 from tests.support.tools import needs
@@ -44,8 +43,7 @@ def tls(authority):
 @pytest.fixture
 def server(certificate):
     """A server with three large entries, which it reads one at a time."""
-    timeouts = ClientTimeouts(headers_s=DEADLINE_S, unread_response_s=3600)
-    with PooledServer(certificate=certificate, timeouts=timeouts, sweep_interval_s=0.02) as server:
+    with PooledServer(certificate=certificate) as server:
         message = encode_message("x" * ENTRY_BYTES)
         server.node.lines = [entry_line(EntryId(entry_id), message) for entry_id in IDS]
         server.node.chunk_entries = 1
@@ -97,17 +95,12 @@ def test_bye_follows_the_complete_entry_after_a_send_timeout(server, tls, monkey
 def test_slow_subscriber_is_not_treated_as_stalled_within_one_entry(server, tls):
     with Stream(server.port, "?from=1", receive_buffer=16384, tls=tls) as stream:
         wait_until(lambda: server.state.shared_body_budget.size > 0, "the buffer is full")
-        [connection] = server.state.connections
-
-        def progress():
-            connection.sweep()
-            return connection._progress
-
         for _ in range(3):
-            before, received = server.on_loop(progress), 0
+            received = 0
             while received < 400_000:
                 received += len(stream.socket.recv(65536))
-            assert server.on_loop(progress) != before
+            server.clock.advance(TIMEOUTS.unread_response_s)
+            assert server.app.log_routes.subscribers.count == 1
 
 
 @pytest.mark.parametrize("path", ["/logs", "/logs/1"])

@@ -488,7 +488,7 @@ def test_long_poll_is_released_when_the_client_disconnects(node, poll):
 
 def test_long_poll_with_a_pipelined_request_is_released_on_disconnect(poll):
     """The server pauses reading for the pipelined request, so it does not see the EOF directly."""
-    with PooledServer(sweep_interval_s=0.05) as server:
+    with PooledServer() as server:
         with server.connect() as connection:
             connection.send(poll)
             wait_for_subscribers(server)
