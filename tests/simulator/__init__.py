@@ -1,0 +1,6 @@
+"""Deterministic simulations of a cluster. docs/internals/simulator.md describes the modules."""
+
+import logging
+
+# Simulated nodes log their disk errors, which Python would print if there were no handler.
+logging.getLogger("replog.node").addHandler(logging.NullHandler())
