@@ -14,14 +14,13 @@ from replog.config import load_settings
 from replog.core.effects import AppendPending, RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
 from replog.http.routes.administration.health import health_fields
-from replog.http.routes.administration.openapi import schemas
 from replog.node.node import start_node
 from replog.node.pending_requests import AppendCommand
 from replog.node.status import Receipt, Role
 from replog.storage.format import encode_message
 from tests.http.each import each
 from tests.http.fake_node import URLS, FakeNode
-from tests.http.schema_check import schema_violations
+from tests.http.schema_check import api_schemas, schema_violations
 from tests.support.waiting import DEADLINE_S
 
 
@@ -142,7 +141,7 @@ async def test_health_has_the_same_fields(start, tmp_path):
         assert list(health_fields(node.health())) == list(expected)
         assert len(node.health().secondaries) == 2
         fields = json.loads(msgspec.json.encode(health_fields(node.health())))
-        assert schema_violations(fields, schemas()["HealthOfMaster"], schemas()) == []
+        assert schema_violations(fields, api_schemas()["HealthOfMaster"], api_schemas()) == []
 
 
 @for_fake_and_real
@@ -239,7 +238,7 @@ async def test_receipt_lists_the_nodes_that_have_an_entry(start, tmp_path):
         faults_found = schema_violations(
             json.loads(msgspec.json.encode(receipt)),
             {"$ref": "#/components/schemas/Receipt"},
-            schemas(),
+            api_schemas(),
         )
         assert faults_found == []
         assert holder.since is not None

@@ -1,6 +1,7 @@
 """The HTTP server and the API of a node.
 
-app             the ASGI application and its routing; start here
+app             the ASGI application, which dispatches requests; start here
+routing         the declaration of a route, and the table of all routes
 routes          one module for each resource
 server          the HTTP/1.1 server
 auth            checks a request's token against its route

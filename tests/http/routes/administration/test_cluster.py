@@ -12,15 +12,14 @@ from replog.http.routes.administration.cluster import (
     merge_views,
     redact_view,
 )
-from replog.http.routes.administration.openapi import schemas
 from replog.node.status import Happening, Role
 from replog.tokens import Right, TokenIdentity
 from tests.http.each import each
 from tests.http.fake_node import TIME
-from tests.http.schema_check import schema_violations
+from tests.http.schema_check import api_schemas, schema_violations
 from tests.support.quiet_server import QuietServer
 
-SCHEMAS = schemas()
+SCHEMAS = api_schemas()
 
 
 def get_cluster(server, query=""):

@@ -39,13 +39,15 @@ from replog.http.problems import (
 from replog.http.responses import (
     LOGS_PATH_PREFIX,
     CompleteResponse,
-    complete_json_response,
+    json_response,
     send_response,
 )
 from replog.http.routes.append.options import KEY_PARAMETER, WRITE_CONCERN_PARAMETER
 from replog.http.routes.append.route import refusal_to_problem
+from replog.http.routing import AsgiHandler, Route
 from replog.node.node import Node
 from replog.node.status import BatchOfEntry, Holder, Receipt, Role
+from replog.tokens import Right
 
 _ID_PARAMETER = integer_parameter("id", "The id of the entry.", minimum=1, location="path")
 _WAIT_PARAMETER = seconds_parameter(
@@ -138,16 +140,22 @@ class AcksRoute:
         self.waiting_max = limits.waiting_appends_max
         self._waiting_count = 0
 
-    async def acks(self, scope: Scope, receive: Receive, send: Send, id_text: str) -> None:
-        """Serve `GET /logs/{id}/acks`, where `id_text` is the id from the path.
+    def routes(self) -> list[Route]:
+        handler, without_id = AsgiHandler(self.acks), AsgiHandler(_refuse_missing_id)
+        return [
+            Route("GET", "/logs/{id}/acks", Right.APPEND, ACKS_OPERATION, handler),
+            Route("HEAD", "/logs/{id}/acks", Right.APPEND, HEAD_ACKS_OPERATION, handler),
+            Route("GET", "/logs/acks", Right.APPEND, None, without_id),
+            Route("HEAD", "/logs/acks", Right.APPEND, None, without_id),
+        ]
 
-        Raises: HttpError.
-        """
+    async def acks(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve `GET /logs/{id}/acks`. Raises: HttpError."""
         node, headers = self._node, scope["headers"]
         if node.role is not Role.MASTER and not self._forwarder.should_forward(headers):
             raise HttpError(_ask_the_master_problem(node.master_url))
         await discard_body(receive)
-        entry_id = EntryId(_ID_PARAMETER.parse_or_raise(id_text))
+        entry_id = EntryId(_ID_PARAMETER.parse_or_raise(scope["path_params"]["id"]))
         params = PARAMETERS.parse(scope["query_string"])
         concern, wait_s = WRITE_CONCERN_PARAMETER(params), _WAIT_PARAMETER(params) or 0.0
         key = _KEY_PARAMETER(params)
@@ -187,7 +195,7 @@ class AcksRoute:
         finally:
             self._waiting_count -= 1
         if not isinstance(receipt, Refused):
-            return complete_json_response(receipt)
+            return json_response(receipt)
         is_master_changing = receipt.reason in (RefusalReason.SUPERSEDED, RefusalReason.NOT_READY)
         if is_master_changing and self._node.has_failover:
             return None
@@ -219,6 +227,10 @@ class AcksRoute:
             "Wait, "
             "then retry.",
         )
+
+
+async def _refuse_missing_id(_scope: Scope, _receive: Receive, _send: Send) -> None:
+    raise _ID_PARAMETER.invalid_error("is missing. Give it as in /logs/7/acks.")
 
 
 def _ask_the_master_problem(master_url: str | None) -> ProblemDetails:

@@ -34,7 +34,7 @@ from replog.http.api_schema import (
 )
 from replog.http.append_request import AppendRequest, expand_batch_key
 from replog.http.auth import Access, missing_role_error
-from replog.http.body import ClientDisconnectedError, read_body
+from replog.http.body import read_body
 from replog.http.forwarding import can_forward, problem_name
 from replog.http.limits import ENTRY_LOG_OVERHEAD_BYTES, Limits
 from replog.http.problems import PROBLEMS, HttpError, ProblemDetails, ProblemType, http_error
@@ -42,7 +42,6 @@ from replog.http.responses import (
     INGEST_PATH,
     JSON_HEADER,
     CompleteResponse,
-    log_refused_append,
     problem_response,
     send_response,
 )
@@ -55,6 +54,7 @@ from replog.http.routes.ingest.body import (
     inflate,
     parse_batches,
 )
+from replog.http.routing import AsgiHandler, Route
 from replog.http.server.parser import RequestHead
 from replog.node.status import Role, field_doc
 from replog.tokens import Right, TokenIdentity
@@ -184,6 +184,10 @@ class IngestRoute:
         self._parser_executor = ThreadPoolExecutor(1, thread_name_prefix="replog-ingest")
         self.truncated_records = 0
 
+    def routes(self) -> list[Route]:
+        handler = AsgiHandler(self.serve)
+        return [Route("POST", "/ingest/{topic:path}", Right.APPEND, INGEST_OPERATION, handler)]
+
     def begin_fast_path(
         self, head: RequestHead, body: bytes, on_response: ResponseCallback
     ) -> AppendInProgress | None:
@@ -208,25 +212,18 @@ class IngestRoute:
                 )
         return None
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
             response = await self._ingest(scope, receive)
         except HttpError as error:
             problem = error.problem
-            log_refused_append(scope.get("client"), problem)
-            self._appends.outcomes[problem.kind.name] += 1
+            self._appends.record_refusal(scope, problem)
             if problem.status == 503:
-                problem = replace(problem, kind=_as_service_unavailable(problem.kind))
-            response = problem_response(problem)
-        except ClientDisconnectedError:
-            return
+                error.problem = replace(problem, kind=_as_service_unavailable(problem.kind))
+            raise
         await send_response(send, response.status, response.headers, response.body)
 
     async def _ingest(self, scope: Scope, receive: Receive) -> CompleteResponse:
-        if scope["method"] != "POST":
-            detail = f"{INGEST_PATH}TOPIC does not support {scope['method']}. It supports POST."
-            allow = ((b"allow", b"POST"),)
-            raise HttpError(ProblemDetails(PROBLEMS["method-not-allowed"], detail, headers=allow))
         delivery = _parse_delivery(scope["raw_path"], scope["query_string"], dict(scope["headers"]))
         author = self._access.author(delivery.fields)
         if not author.allows(Right.APPEND, delivery.topic):
