@@ -14,13 +14,12 @@ from replog.core.append.batcher import BATCH_BYTES_TARGET, Batcher, encoded_size
 from replog.core.append.request import Append
 from replog.core.events import AppendRequested, RequestId
 from replog.core.failure_detector import (
-    SUSPECTED_AFTER,
-    UNHEALTHY_AFTER,
     FailureDetector,
     PeerHealth,
 )
 from replog.core.messages import ProbeResponse
 from replog.core.progress import ACK_HISTORY_MAX, MatchSearch, new_peer
+from replog.core.timeouts import DEFAULT_TIMEOUTS
 from replog.core.types import GENESIS, EntryId, Epoch, Head, Tick, ticks
 from replog.core.write_concern import WriteConcern, acknowledged_id, copies_needed, majority
 from replog.storage.batches import encode_batch
@@ -265,8 +264,8 @@ def test_the_search_finds_exactly_the_last_common_batch(
 
 HEALTH_EVENTS = {
     "contact": lambda peer: peer.record_contact(ticks(100.0)),
-    "silence": lambda peer: peer.tick(UNHEALTHY_AFTER),
-    "a short silence": lambda peer: peer.tick(SUSPECTED_AFTER),
+    "silence": lambda peer: peer.tick(DEFAULT_TIMEOUTS.unhealthy_after),
+    "a short silence": lambda peer: peer.tick(DEFAULT_TIMEOUTS.suspected_after),
     "a lost link": lambda peer: peer.record_link_loss(),
 }
 
@@ -321,7 +320,7 @@ def test_held_since_is_the_time_of_the_covering_acknowledgement() -> None:
     peer = new_peer(0, "http://s", Tick(0))
     peer.start_stream(head(2), committed_id=EntryId(2), now=Tick(10))
     for last_id, now in ((4, 20), (9, 30)):
-        peer.record_sent_frame(head(last_id), 100, committed_id=EntryId(2))
+        peer.record_sent_frame(head(last_id), 100, committed_id=EntryId(2), now=Tick(0))
         peer.acknowledge(head(last_id), now=Tick(now))
     since = [peer.acknowledged_at(EntryId(number)) for number in (1, 2, 3, 4, 5, 9, 10)]
     assert since == [10, 10, 20, 20, 30, 30, None]
@@ -333,7 +332,7 @@ def test_old_acknowledgement_times_are_forgotten() -> None:
     peer = new_peer(0, "http://s", Tick(0))
     peer.start_stream(head(0), committed_id=EntryId(0), now=Tick(0))
     for last_id in range(1, 3 * ACK_HISTORY_MAX):
-        peer.record_sent_frame(head(last_id), 100, committed_id=EntryId(0))
+        peer.record_sent_frame(head(last_id), 100, committed_id=EntryId(0), now=Tick(0))
         peer.acknowledge(head(last_id), now=Tick(last_id))
     assert len(peer.ack_history) == ACK_HISTORY_MAX
     assert peer.acknowledged_at(EntryId(1)) is None

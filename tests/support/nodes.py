@@ -207,6 +207,7 @@ class Nodes:
             peer_url=self.url(name),
             quorum="majority" if quorum else "none",
             failover="off",
+            election_timeout=1.6,
             take_over=take_over,
             accept_loss=accept_loss,
             delay=delay,

@@ -111,5 +111,5 @@ class Owner:
     def link_closed(self, link, reason):
         self.calls.append(f"closed: {reason}")
 
-    def dial_failed(self, secondary, reason):
+    def dial_failed(self, secondary, reason, *, is_refused=False):
         self.calls.append(f"failed: {reason}")

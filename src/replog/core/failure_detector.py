@@ -8,13 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from replog.core.types import Tick, ticks
-
-HEARTBEAT_INTERVAL = ticks(0.5)
-SUSPECTED_AFTER = ticks(2.0)
-"""A peer is suspected after four missed heartbeats, so a one-second pause is not reported."""
-UNHEALTHY_AFTER = ticks(5.0)
-"""A peer is unhealthy after ten missed heartbeats, and its connection is then closed."""
+from replog.core.timeouts import DEFAULT_TIMEOUTS, Timeouts
+from replog.core.types import Tick
 
 
 class PeerHealth(StrEnum):
@@ -33,6 +28,7 @@ class FailureDetector:
     """
 
     last_contact_at: Tick
+    timeouts: Timeouts = DEFAULT_TIMEOUTS
     state: PeerHealth = PeerHealth.SUSPECTED
     has_had_contact: bool = False
 
@@ -49,10 +45,10 @@ class FailureDetector:
     def tick(self, now: Tick) -> bool:
         """Downgrade the peer's health if a timeout has passed. Return whether it changed."""
         silence = now - self.last_contact_at
-        if silence >= UNHEALTHY_AFTER:
+        if silence >= self.timeouts.unhealthy_after:
             return self._set_state(PeerHealth.UNHEALTHY)
         # A silent peer becomes suspected, like one whose link closed.
-        return silence >= SUSPECTED_AFTER and self.record_link_loss()
+        return silence >= self.timeouts.suspected_after and self.record_link_loss()
 
     def _set_state(self, state: PeerHealth) -> bool:
         before, self.state = self.state, state

@@ -51,7 +51,7 @@ from replog.core.events import (
     TruncateRefused,
     Written,
 )
-from replog.core.failure_detector import HEARTBEAT_INTERVAL, FailureDetector, PeerHealth
+from replog.core.failure_detector import FailureDetector, PeerHealth
 from replog.core.handshake import Handshake
 from replog.core.messages import (
     FETCH_BYTES_MAX,
@@ -97,7 +97,7 @@ class Follower:
 
     def __init__(self, state: RaftState, *, delay: Tick) -> None:
         self.state = state
-        self.health = FailureDetector(last_contact_at=state.now)
+        self.health = FailureDetector(state.now, state.timeouts)
         self.delay = delay
         self._handshake = Handshake(self.state, self.health)
         self.reads = FollowerReads(self.state, self.health)
@@ -458,11 +458,10 @@ class Follower:
         is_silent = self.health.tick(now) and self.health.state is PeerHealth.UNHEALTHY
         if is_silent and state.leader_link is not None:
             # TCP may still consider the connection open, for example to a paused host.
-            self._handshake.close_link(
-                state.leader_link, "the master has sent nothing for 5 s", out
-            )
+            reason = state.timeouts.describe_silence("the master")
+            self._handshake.close_link(state.leader_link, reason, out)
         leader_links = self._leader_link_if_in_phase(LinkPhase.REPAIRING, LinkPhase.STREAMING)
         state.repair.tick((*state.repair_links, *leader_links), now, out)
         if state.leader_link is not None and now >= self._next_heartbeat:
-            self._next_heartbeat = Tick(now + HEARTBEAT_INTERVAL)
+            self._next_heartbeat = Tick(now + state.timeouts.heartbeat_interval)
             out.append(Send(state.leader_link, self._make_heartbeat()))

@@ -22,7 +22,7 @@ class ServingGate(Protocol):
 
 
 class LeaderView(Protocol):
-    """The attributes and methods of `Leader` that the append pipeline and `LeaderReads` use."""
+    """The attributes and methods of `Leader` that its collaborators use."""
 
     epoch: Epoch
     members: Members | None
@@ -31,6 +31,7 @@ class LeaderView(Protocol):
     knows_commit_index: bool
     gate: ServingGate | None
     node_count: int
+    disk_error: str
     offsets: ConsumerOffsets
 
     @property

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from replog.core.effects import AnswerRead, Effect, Send
 from replog.core.events import ReadRequested, RequestId
-from replog.core.failure_detector import UNHEALTHY_AFTER, FailureDetector, PeerHealth
+from replog.core.failure_detector import FailureDetector, PeerHealth
 from replog.core.messages import ReadIndexRequest, ReadIndexResponse
 from replog.core.state import LinkPhase, RaftState
 from replog.core.types import NO_ENTRY, EntryId, Tick, earliest_deadline, ticks
@@ -54,7 +54,7 @@ class FollowerReads:
         """
         state = self._state
         is_alive = state.leader_link is not None and self._health.state is not PeerHealth.UNHEALTHY
-        sends_updates = state.now - self._last_streaming_at < UNHEALTHY_AFTER
+        sends_updates = state.now - self._last_streaming_at < state.timeouts.unhealthy_after
         return is_alive and sends_updates and not state.is_stopping
 
     @property

@@ -20,7 +20,7 @@ from replog.core.effects import (
     VerifySentBatches,
 )
 from replog.core.events import BatchesSent, HeadsFound, LinkId, PeerIndex, Written
-from replog.core.failure_detector import HEARTBEAT_INTERVAL, PeerHealth
+from replog.core.failure_detector import PeerHealth
 from replog.core.membership import Members
 from replog.core.messages import (
     FORMAT_VERSION,
@@ -74,7 +74,9 @@ class Replicator:
         """Create a peer for each URL. `has_failover` is True if failover is or will be enabled."""
         self._state, self._has_failover = state, has_failover
         self.epoch = Epoch(0)
-        self.peers = [new_peer(index, url, state.now) for index, url in enumerate(urls)]
+        self.peers = [
+            new_peer(index, url, state.now, state.timeouts) for index, url in enumerate(urls)
+        ]
         self._peers_by_link: dict[LinkId, Peer] = {}
         self._next_heartbeat = state.now
         self.member_ids: frozenset[NodeId] | None = None
@@ -90,7 +92,7 @@ class Replicator:
 
     def add_peer(self, url: str) -> None:
         """Start replicating to the node at `url`, which gets the next free peer index."""
-        self.peers.append(new_peer(len(self.peers), url, self._state.now))
+        self.peers.append(new_peer(len(self.peers), url, self._state.now, self._state.timeouts))
 
     # --- opening and closing ------------------------------------------------------------
 
@@ -404,7 +406,9 @@ class Replicator:
                 continue
             assert peer.link is not None
             out.append(Send(peer.link, batch))
-            peer.record_sent_frame(written.head, written.size, committed_id=committed_id)
+            peer.record_sent_frame(
+                written.head, written.size, committed_id=committed_id, now=state.now
+            )
 
     def maybe_send_batches(self, peer: Peer, out: list[Effect]) -> bool:
         """Send the next batches if the send window has space. Return whether any were sent."""
@@ -439,7 +443,9 @@ class Replicator:
         if not event.size:
             peer.is_sending = False  # the range is damaged; sending resumes after repair
             return
-        peer.record_sent_frame(event.head, event.size, committed_id=event.committed_id)
+        peer.record_sent_frame(
+            event.head, event.size, committed_id=event.committed_id, now=self._state.now
+        )
         if not self.maybe_send_batches(peer, out):
             # The commit index may have advanced while the frame was being read from disk.
             self._send_commit_update(peer, out)
@@ -506,12 +512,12 @@ class Replicator:
         """
         is_heartbeat_due = now >= self._next_heartbeat
         if is_heartbeat_due:
-            self._next_heartbeat = Tick(now + HEARTBEAT_INTERVAL)
+            self._next_heartbeat = Tick(now + self._state.timeouts.heartbeat_interval)
         for peer in self.peers:
             if not peer.is_awaiting_welcome and peer.health.tick(now):
                 self._log_peer_health_change(peer, out)
             if peer.has_timed_out(now):
-                self.close_link(peer, "the secondary has sent nothing for 5 s", out)
+                self.close_link(peer, self._state.timeouts.describe_silence("the secondary"), out)
             has_sent_hello = peer.state in POST_HANDSHAKE_STATES or peer.is_awaiting_welcome
             if is_heartbeat_due and has_sent_hello and peer.link is not None:
                 out.append(

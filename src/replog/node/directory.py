@@ -210,6 +210,11 @@ class DataDirectory:
             self.log.trim(start)
         self.log.trimmed_id = max(self.log.trimmed_id, EntryId(first_id - 1))
 
+    @property
+    def sync_count(self) -> int:
+        """How many fsyncs of any file in this directory have completed."""
+        return self._filesystem.sync_count
+
     def probe_filesystem(self) -> None:
         """Block until the filesystem responds. A network filesystem must contact its server."""
         with suppress(OSError):
