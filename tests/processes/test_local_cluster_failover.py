@@ -10,7 +10,7 @@ import pytest
 
 from replog import Client, __version__
 from replog.testing import LocalCluster, free_ports
-from tests.support.cluster import clean_environment
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, clean_environment, responds
 from tests.support.waiting import wait_until
 
 
@@ -35,6 +35,32 @@ def test_a_new_cluster_survives_the_immediate_loss_of_its_master(tmp_path, monke
 def test_a_cluster_started_with_failover_new_has_all_its_voters():
     with LocalCluster(master_options=["--failover", "new"]) as cluster:
         assert [get(url, "/health")[1]["voting"]["voters"] for url in cluster.urls] == [3, 3, 3]
+
+
+@pytest.mark.slow
+def test_caught_up_probe_waits_for_failover_and_then_survives_the_loss_of_a_majority(tmp_path):
+    with ProcessCluster(tmp_path, failover=True) as cluster:
+
+        def probe(node):
+            return f"{cluster.url(node)}/readyz?caught_up=1"
+
+        def lacks_only_failover(node):
+            reasons = call("GET", probe(node)).json()["reasons"]
+            return len(reasons) == 1 and reasons[0].startswith("failover is not active")
+
+        cluster.start(S1)
+        cluster.start(MASTER)
+        wait_until(lambda: responds(f"{cluster.url(MASTER)}/readyz"), "the master accepts appends")
+        wait_until(lambda: all(map(lacks_only_failover, (MASTER, S1))), "both have caught up")
+        cluster.start(S2)
+        wait_until(lambda: responds(probe(S1)), "failover works", explain=cluster.explain)
+        cluster.kill(MASTER)
+        assert cluster.current_master() in {S1, S2}
+        cluster.kill(S2)
+        wait_until(
+            lambda: get(cluster.url(S1), "/health")[1]["status"] == "no-master", "S1 is alone"
+        )
+        assert responds(probe(S1))
 
 
 def test_failover_requires_two_secondaries():

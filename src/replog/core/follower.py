@@ -285,6 +285,8 @@ class Follower:
                 is_current = state.phase is LinkPhase.STREAMING and self._update_leader_commit(
                     link, message
                 )
+                if is_current:
+                    state.is_confirmed_voter = message.is_voter is not False
                 if is_current and message.follower_tick:
                     self._apply_accepted_loss(message.committed_id)
                     self.reads.record_leader_commit(

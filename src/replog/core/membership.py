@@ -9,6 +9,9 @@ import msgspec
 
 from replog.core.types import NO_ENTRY, EntryId, NodeId
 
+FAILOVER_NODES_MIN = 3
+"""The minimum number of nodes for failover. With two, losing either one stops appends."""
+
 
 class Member(msgspec.Struct, frozen=True, gc=False, rename={"has_vote": "vote"}):
     """One node of the cluster. docs/internals/storage-format.md defines its JSON form.
@@ -49,3 +52,9 @@ class Members(
     def voters(self) -> frozenset[NodeId]:
         """The ids of the nodes that count for elections and commits."""
         return frozenset(node.node_id for node in self.nodes if node.has_vote)
+
+    @property
+    def established_voters(self) -> frozenset[NodeId]:
+        """The voters; empty while failover is not possible until a learner is promoted."""
+        voters = self.voters
+        return voters if len(voters) >= min(len(self.nodes), FAILOVER_NODES_MIN) else frozenset()

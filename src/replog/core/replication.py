@@ -72,7 +72,7 @@ class Replicator:
 
     def __init__(self, state: RaftState, urls: Iterable[str], *, has_failover: bool) -> None:
         """Create a peer for each URL. `has_failover` is True if failover is or will be enabled."""
-        self._state, self._has_failover = state, has_failover
+        self._state, self.has_failover = state, has_failover
         self.epoch = Epoch(0)
         self.peers = [
             new_peer(index, url, state.now, state.timeouts) for index, url in enumerate(urls)
@@ -81,6 +81,7 @@ class Replicator:
         self._next_heartbeat = state.now
         self.member_ids: frozenset[NodeId] | None = None
         self._follower_urls: tuple[str, ...] = ()
+        self._announced_voters: frozenset[NodeId] = frozenset()
 
     def apply_membership(self, members: Members | None) -> None:
         """Count only these members for write concerns, and list their URLs in each `Welcome`."""
@@ -218,7 +219,7 @@ class Replicator:
         self.record_contact(peer, out)
         identity = (state.log_id, state.node_id, self.epoch, state.url, members, state.incarnation)
         out.append(
-            Send(peer.link, Welcome(*identity, accepted_loss, state.peer_url, self._has_failover))
+            Send(peer.link, Welcome(*identity, accepted_loss, state.peer_url, self.has_failover))
         )
 
     # --- log matching -------------------------------------------------------------------
@@ -504,6 +505,11 @@ class Replicator:
         if peer.health.record_contact(self._state.now):
             self._log_peer_health_change(peer, out)
 
+    def announce_voters(self, voters: frozenset[NodeId]) -> None:
+        """Set the voters that heartbeats report. A change is sent with the next `tick`."""
+        if voters != self._announced_voters:
+            self._announced_voters, self._next_heartbeat = voters, self._state.now
+
     def tick(self, now: Tick, out: list[Effect], *, is_authoritative: bool) -> None:
         """Send heartbeats and close the links that have timed out.
 
@@ -532,6 +538,7 @@ class Replicator:
             committed_id=self._state.visible_id,
             follower_tick=follower_tick,
             log_start_id=first_id,
+            is_voter=peer.node_id in self._announced_voters if self.has_failover else None,
         )
 
     def _log_peer_health_change(self, peer: Peer, out: list[Effect]) -> None:

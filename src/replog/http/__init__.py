@@ -8,7 +8,6 @@ auth            checks a request's token against its route
 forwarding      forwards requests from a secondary to the master
 peer_client     the HTTP client for requests to other nodes
 local_client    a minimal client for nodes on this machine
-readiness       whether a new local cluster can fail over
 limits          admission limits and deadlines (backpressure)
 body            receives a request body
 media_types     the format that a request declares for its body
