@@ -19,12 +19,12 @@ from pathlib import Path
 import pytest
 
 from replog.testing import free_ports
-from tests.processes.test_standard_streams import Terminal
-from tests.processes.test_up import end, port_for_up, up
 from tests.project.source import ROOT
 from tests.support.cluster import ProcessCluster, call, clean_environment
 from tests.support.documented_output import matches_documented
+from tests.support.terminal import Terminal
 from tests.support.tools import needs
+from tests.support.up import end, port_for_up, up
 from tests.support.waiting import wait_until
 
 README = (ROOT / "README.md").read_text()
