@@ -4,7 +4,6 @@ import json
 import socket
 import ssl
 import threading
-import time
 from base64 import b64encode
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -21,7 +20,7 @@ from tests.cli.runner import invoke
 from tests.support.certificates import Authority
 from tests.support.cluster import ProcessCluster, replog
 from tests.support.tools import needs
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, scaled
 
 pytestmark = pytest.mark.processes
 
@@ -70,6 +69,7 @@ class Receiver(BaseHTTPRequestHandler):
             if self.server.is_over.wait(0.02):
                 return
             self.wfile.write(b"x")
+        self.server.has_finished_trickling = True
         self.wfile.write(b"\r\n\r\n")
 
     def log_message(self, *arguments):
@@ -80,6 +80,7 @@ class Receiver(BaseHTTPRequestHandler):
 def receiver():
     with ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
         server.deliveries, server.statuses, server.is_over = [], [], threading.Event()
+        server.has_finished_trickling = False
         server.url = f"http://127.0.0.1:{server.server_port}/hook"
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
         yield server
@@ -198,12 +199,11 @@ def wrap_accepted(listener, context):
 
 
 def test_success_status_counts_although_the_body_outlasts_the_deadline(receiver, monkeypatch):
-    monkeypatch.setattr(webhook, "TIMEOUT_S", 1.5)
+    monkeypatch.setattr(webhook, "TIMEOUT_S", scaled(1.5))
     receiver.statuses = [SLOW_BODY]
     with closing(webhook.WebhookSender(receiver.url, [], "1f3a9c2b")) as sender:
-        started = time.monotonic()
         sender.send(Entry(1, "one"))
-    assert time.monotonic() - started < DEADLINE_S
+    assert not receiver.has_finished_trickling
 
 
 @pytest.mark.parametrize(

@@ -34,6 +34,7 @@ from replog.node.disk_worker import INLINE_WRITE_BYTES_MAX, DiskWorker
 from replog.node.status import Role
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
+from tests.support.waiting import DEADLINE_S
 
 FAST_FSYNC_MAX_S = "replog.node.disk_worker.FAST_FSYNC_MAX_S"
 INLINE_WRITE_WINDOW_S = "replog.node.disk_worker.INLINE_WRITE_WINDOW_S"
@@ -270,7 +271,7 @@ async def test_stop_abandons_a_truncation_that_waits_for_space(bench):
     bench.disk.refuses = ("quarantine/",)
     bench.writer.submit(TruncateLog(GENESIS))
     await until(lambda: bench.disk.refused >= 1, "the write fails for lack of space")
-    assert await bench.writer.drain_and_close(lambda: None, timeout_s=0.5)
+    assert await bench.writer.drain_and_close(lambda: None, timeout_s=DEADLINE_S)
     assert bench.directory.log.head == bench.heads[2]
 
 

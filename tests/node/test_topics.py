@@ -83,10 +83,10 @@ async def test_node_stops_while_its_topic_index_hangs(nodes, hang):
 
 
 async def test_only_conditional_appends_are_refused_while_the_index_is_behind(nodes, monkeypatch):
-    monkeypatch.setattr(module, "INDEX_WAIT_TIMEOUT_S", 0.01)
     master = await nodes.master()
     assert isinstance(await append(master, "a"), Stored)
     with monkeypatch.context() as patch:
+        patch.setattr(module, "INDEX_WAIT_TIMEOUT_S", 0.01)
         patch.setattr(TopicIndex, "advance", lambda *given: False)
         refused = await append(master, "a", expect=1)
         assert isinstance(refused, Refused)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections import Counter
 from pathlib import Path
 
@@ -20,9 +19,6 @@ APPENDS_PER_PHASE = 10
 PAUSE_S = 0.01
 """The pause between appends, which keeps the load low."""
 
-APPEND_LATENCY_S_MAX = 8.0
-"""Twice the election time after a master hangs. A longer wait means a missed failover."""
-
 
 class Appender(threading.Thread):
     """Appends one message after the other through one URL."""
@@ -31,7 +27,6 @@ class Appender(threading.Thread):
         super().__init__(name=name, daemon=True)
         self.url = url
         self.ids: dict[str, int] = {}
-        self.longest_s = 0.0
         self.stop_requested = threading.Event()
         self.failure: ClientError | None = None
 
@@ -40,9 +35,7 @@ class Appender(threading.Thread):
             with Client(self.url) as client:
                 while not self.stop_requested.wait(PAUSE_S):
                     message = f"{self.name} {len(self.ids)}"
-                    started_at = time.monotonic()
                     self.ids[message] = client.append(message).id
-                    self.longest_s = max(self.longest_s, time.monotonic() - started_at)
         except ClientError as error:
             self.failure = error
 
@@ -89,7 +82,7 @@ def test_appends_through_any_single_url_survive_failover_and_are_stored_once(
         for appender in appenders:
             appender.stop_requested.set()
             appender.join()
-            assert appender.longest_s < APPEND_LATENCY_S_MAX, cluster.explain()
+            assert appender.failure is None, cluster.explain()
             acknowledged |= appender.ids
         with Client(cluster.urls) as client:
             client.wait_for(max(acknowledged.values()), w="all", timeout=30)

@@ -11,7 +11,7 @@ import pytest
 from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, replog
 from tests.support.load import Load
-from tests.support.waiting import wait_until
+from tests.support.waiting import scaled, wait_until
 
 GROWTH_BYTES_MAX = 32 << 20
 """Less than the data appended, which the master must not keep in memory."""
@@ -36,7 +36,7 @@ def check_emptied_secondary_does_not_acknowledge(
         return call("GET", f"{cluster.url(MASTER)}/health").json()["secondaries"][1]["delay_s"]
 
     wait_until(lambda: delay_of_s2() == 600, "S2 reports its delay", explain=cluster.explain)
-    response = scenarios.try_append(cluster, "on two", w=3, timeout=2)
+    response = scenarios.try_append(cluster, "on two", w=3, timeout=scaled(2))
     assert response.status_code == 202, response.text
     assert response.json()["acks"] == [cluster.url(MASTER), cluster.url(S1)]
     assert scenarios.append(cluster, "two suffice", w=2) == 6

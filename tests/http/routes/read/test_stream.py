@@ -309,6 +309,7 @@ def test_stalled_subscriber_uses_little_memory_and_is_disconnected(master, monke
     assert ids == list(range(1, len(ids) + 1))
     assert len(ids) < 120
     assert not stalled.is_complete
+    monkeypatch.undo()  # The next client must not race the short timeouts.
     with Stream(master.port, headers={"Last-Event-ID": str(len(ids))}) as stream:
         assert stream.ids(120 - len(ids)) == list(range(len(ids) + 1, 121))
 
