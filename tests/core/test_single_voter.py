@@ -85,10 +85,13 @@ def hurt(world: RaftWorld, old: Disk | None) -> bool:
 
 @pytest.mark.parametrize("kind", [RaftWorld, FixedLeaderWorld])
 @pytest.mark.parametrize("nodes", [2, 3])
+@pytest.mark.parametrize(
+    "seeds", [range(15), pytest.param(range(15, 60), marks=pytest.mark.slow)], ids=str
+)
 def test_acknowledged_entries_survive_any_loss_of_a_single_voter(
-    kind: type[RaftWorld], nodes: int
+    kind: type[RaftWorld], nodes: int, seeds: range
 ) -> None:
-    for seed in range(60):
+    for seed in seeds:
         world = kind(seed, nodes=nodes)
         rng, old = world.random, None
         for number in range(30):

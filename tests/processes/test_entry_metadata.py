@@ -13,7 +13,7 @@ import pytest
 from replog import Client, NotAllowedError
 from replog.storage.batches import GENESIS_BOUNDARY, BatchWalker
 from replog.tokens import add_token
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster, replog
+from tests.support.cluster import MASTER, S1, S2, UNUSED_TLS, ProcessCluster, replog
 from tests.support.waiting import DEADLINE_S
 
 ROLES = {
@@ -43,7 +43,9 @@ class AuditedCluster:
         all_headers = {"Authorization": f"Bearer {self.tokens[name]}", **headers}
         method = "GET" if body is None else "POST"
         url = f"{self.cluster.urls[node]}{path}"
-        return httpx2.request(method, url, json=body, headers=all_headers, timeout=DEADLINE_S)
+        return httpx2.request(
+            method, url, json=body, headers=all_headers, timeout=DEADLINE_S, verify=UNUSED_TLS
+        )
 
     def append(self, node: int, name: str, body: object, query: str = "", **headers: str) -> int:
         response = self.request(node, name, f"/logs{query}", body, **headers)

@@ -66,11 +66,13 @@ def dotted_name(path):
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
 
+@cache
 def is_pure(path):
     """Return whether a module is in `core`, or a line of its docstring begins with PURE."""
-    docstring = ast.get_docstring(tree_of(path)) or ""
-    in_core = path.is_relative_to(SOURCE / "replog" / "core")
-    return in_core or re.search(r"^PURE\b", docstring, re.MULTILINE) is not None
+    if path.is_relative_to(SOURCE / "replog" / "core"):
+        return True
+    docstring = "PURE" in path.read_text() and ast.get_docstring(tree_of(path))
+    return bool(docstring and re.search(r"^PURE\b", docstring, re.MULTILINE))
 
 
 def imports_of(path):
@@ -86,4 +88,4 @@ def imports_of(path):
         elif isinstance(node, ast.ImportFrom):
             assert node.module is not None, f"{path}: relative import"
             yield node.module
-        pending.extend(ast.iter_child_nodes(node))
+        pending += [one for one in ast.iter_child_nodes(node) if not isinstance(one, ast.expr)]
