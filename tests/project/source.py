@@ -76,7 +76,18 @@ def is_pure(path):
 
 
 def imports_of(path):
-    """Yield the modules that a module imports at run time, skipping TYPE_CHECKING blocks."""
+    """Return the modules that a module imports at run time, skipping TYPE_CHECKING blocks."""
+    return [module for module, _ in _imports(path)]
+
+
+def imported_names(path):
+    """Like `imports_of`, but return `a.b` for `from a import b`."""
+    return [f"{module}.{name}" if name else module for module, name in _imports(path)]
+
+
+@cache
+def _imports(path):
+    imports = []
     pending = [tree_of(path)]
     while pending:
         node = pending.pop()
@@ -84,8 +95,9 @@ def imports_of(path):
             pending.extend(node.orelse)
             continue
         if isinstance(node, ast.Import):
-            yield from (alias.name for alias in node.names)
+            imports += ((alias.name, None) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             assert node.module is not None, f"{path}: relative import"
-            yield node.module
+            imports += ((node.module, alias.name) for alias in node.names)
         pending += [one for one in ast.iter_child_nodes(node) if not isinstance(one, ast.expr)]
+    return tuple(imports)
