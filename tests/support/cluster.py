@@ -22,6 +22,7 @@ from typing import Protocol, Self
 import httpx2
 
 from replog.testing import free_ports
+from tests.support.certificates import Authority
 from tests.support.launching import REPLOG, Process, launch
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -117,6 +118,7 @@ class Node:
         role: str,
         options: Sequence[str] = (),
         cold_start: bool = False,
+        authority: Authority | None = None,
     ) -> None:
         self.name = name
         self.cold_start = cold_start
@@ -129,10 +131,14 @@ class Node:
         self.host = "127.0.0.1"
         self.program = REPLOG
         self.settings: dict[str, str] = {}
+        self.scheme = "http" if authority is None else "https"
+        if authority is not None:
+            self.options += tuple(authority.options)
+            self.settings["SSL_CERT_FILE"] = str(authority.file)
 
     @property
     def url(self) -> str:
-        return f"http://{self.host}:{self.port}"
+        return f"{self.scheme}://{self.host}:{self.port}"
 
     def start(self, *extra_options: str) -> None:
         assert self.process is None or self.process.poll() is not None, f"{self.name} is running"
@@ -197,7 +203,8 @@ class ProcessCluster:
         failover: The nodes elect their master, and the default write concern is a majority.
             `master` then refers to the initial master; use `current_master` instead.
         cold_start: Start new interpreters instead of forking, to measure startup or memory.
-        token: The token for `wait_voting` and `current_master`, if the nodes require one.
+        token: The token for `request` and the waits, if the nodes require one.
+        authority: The nodes use TLS, with the certificate that it has issued.
     """
 
     def __init__(
@@ -210,8 +217,10 @@ class ProcessCluster:
         failover: bool = False,
         cold_start: bool = False,
         token: str | None = None,
+        authority: Authority | None = None,
     ) -> None:
         self.token = token
+        self._tls = ssl.create_default_context(cafile=authority.file) if authority else UNUSED_TLS
         ports = free_ports(secondaries + 1)
         options = secondary_options or {}
         common_options = ["--failover", "new", "--write-concern", "majority"] if failover else []
@@ -224,6 +233,7 @@ class ProcessCluster:
                 role="secondary",
                 options=[*options.get(name, ()), *common_options],
                 cold_start=cold_start,
+                authority=authority,
             )
             for name, port in zip(names, ports[1:], strict=True)
         ]
@@ -235,6 +245,7 @@ class ProcessCluster:
             role="master",
             options=[*secondary_flags, *master_options, *common_options],
             cold_start=cold_start,
+            authority=authority,
         )
         self.node = {node.name: node for node in (master, *secondary_nodes)}
         self.nodes = tuple(self.node)
@@ -306,13 +317,25 @@ class ProcessCluster:
         for node in reversed(self.nodes):
             self.start(node)
         for node in self.nodes:
-            ready = f"{self.url(node)}/readyz"
-            wait_until(
-                lambda ready=ready: responds(ready),  # type: ignore[misc]
-                f"{node} is ready",
-                explain=self.explain,
-            )
+            self.wait_ready(node)
         return self
+
+    def wait_ready(self, node: str, probe: str = "/readyz") -> None:
+        is_ready = partial(responds, f"{self.url(node)}{probe}", tls=self._tls)
+        wait_until(is_ready, f"{node} is ready", explain=self.explain)
+
+    def request(
+        self,
+        node: str,
+        method: str,
+        path: str,
+        body: str | None = None,
+        *,
+        timeout_s: float = DEADLINE_S,
+    ) -> httpx2.Response:
+        """Make one request to `node`, with the cluster's token and CA."""
+        url = f"{self.url(node)}{path}"
+        return call(method, url, body=body, timeout_s=timeout_s, token=self.token, tls=self._tls)
 
     def wait_voting(self, *nodes: str) -> None:
         """Wait until these nodes (default: all) know that they vote in a committed membership.
@@ -356,9 +379,7 @@ class ProcessCluster:
         if not self.node[node].is_running:
             return None
         try:
-            response = call(
-                "GET", f"{self.url(node)}{path}", timeout_s=PROBE_TIMEOUT_S, token=self.token
-            )
+            response = self.request(node, "GET", path, timeout_s=PROBE_TIMEOUT_S)
         except httpx2.TransportError:
             return None
         return response.raise_for_status().json()
@@ -371,6 +392,7 @@ def call(
     body: str | bytes | None = None,
     timeout_s: float = DEADLINE_S,
     token: str | None = None,
+    tls: ssl.SSLContext = UNUSED_TLS,
 ) -> httpx2.Response:
     """Make one request over a new connection, without response compression."""
     headers = {"accept-encoding": "identity"}
@@ -378,14 +400,14 @@ def call(
         headers["authorization"] = f"Bearer {token}"
     if body is not None:
         headers["content-type"] = "application/json"
-    with httpx2.Client(timeout=timeout_s, trust_env=False, verify=UNUSED_TLS) as client:
+    with httpx2.Client(timeout=timeout_s, trust_env=False, verify=tls) as client:
         return client.request(method, url, content=body, headers=headers)
 
 
-def responds(url: str, *, status: int = 200) -> bool:
+def responds(url: str, *, status: int = 200, tls: ssl.SSLContext = UNUSED_TLS) -> bool:
     """Return whether a GET request to `url` gets a response with `status`."""
     try:
-        return call("GET", url, timeout_s=PROBE_TIMEOUT_S).status_code == status
+        return call("GET", url, timeout_s=PROBE_TIMEOUT_S, tls=tls).status_code == status
     except httpx2.TransportError:
         return False
 
