@@ -10,7 +10,7 @@ from replog.client.consumer.progress import FAILED_ENTRIES_MAX, ConsumerProgress
 from replog.client.errors import TrimmedError
 from replog.client.results import LeasedConsumer
 from replog.core.types import TICK_S
-from tests.core.harness.consumer_world import ConsumerWorld
+from tests.core.harness.consumer_world import PROBLEM, ConsumerWorld
 
 
 @pytest.fixture(autouse=True)
@@ -98,6 +98,36 @@ def test_entry_is_retried_forever_without_a_limit(world):
     world.run(200.0)
     assert set(handler.ids) == {1}
     assert len(handler.ids) > 8
+
+
+def test_oldest_stuck_entry_is_reported_until_it_succeeds(world):
+    fill(world, 3)
+    failing = {2, 3}
+    world.run_process(Handler(world, fails=lambda entry: entry.id in failing), workers=3)
+    for entry_id in (2, 3):
+        world.run(5.0)
+        assert world.consumer.stuck.id == entry_id
+        assert world.consumer.stuck.error.startswith("ValueError: no number")
+        failing.remove(entry_id)
+        world.run(10.0)
+    assert world.consumer.stuck is None
+
+
+def test_stuck_consumer_keeps_its_lease_at_a_node_that_rejects_the_last_error(world, monkeypatch):
+    send_command = world.send_command
+
+    def as_older_node(node, request, respond):
+        if b"stuck_id" in request.body:
+            respond(400, {"type": "/problems/bad-field", "field": "stuck_id"}, PROBLEM)
+        else:
+            send_command(node, request, respond)
+
+    monkeypatch.setattr(world, "send_command", as_older_node)
+    fill(world, 1)
+    handler = Handler(world, fails=lambda entry: True)
+    world.run_process(handler, tries=None)
+    world.run(20.0)
+    assert len(handler.ids) == 5
 
 
 def test_dead_letter_list_refuses_entries_when_full():

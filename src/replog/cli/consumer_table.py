@@ -24,6 +24,9 @@ def fetch_consumers(node: NodeClient) -> list[replog.Consumer]:
 
 
 def print_consumers(all_consumers: list[replog.Consumer], *, has_header: bool = True) -> None:
+    """Print the table. It has the column LAST ERROR only if a consumer is stuck."""
+    is_any_stuck = any(consumer.stuck_id is not None for consumer in all_consumers)
+    header = (*HEADER, "LAST ERROR") if is_any_stuck else HEADER
     rows = (
         (
             consumer.name,
@@ -31,11 +34,20 @@ def print_consumers(all_consumers: list[replog.Consumer], *, has_header: bool = 
             str(consumer.lag),
             _holder_cell(consumer),
             _failed_cell(consumer),
-        )
+            describe_last_error(consumer) or "-",
+        )[: len(header)]
         for consumer in all_consumers
     )
-    print_table(HEADER, rows, numbers=NUMERIC_COLUMNS, has_header=has_header)
+    print_table(header, rows, numbers=NUMERIC_COLUMNS, has_header=has_header)
     sys.stdout.flush()
+
+
+def describe_last_error(consumer: replog.Consumer) -> str | None:
+    """Return the entry that a consumer is stuck on, with its error if the token may read that."""
+    if consumer.stuck_id is None:
+        return None
+    error = f": {printable(consumer.last_error)}" if consumer.last_error else ""
+    return f"entry {consumer.stuck_id}{error}"
 
 
 def _holder_cell(consumer: replog.Consumer) -> str:

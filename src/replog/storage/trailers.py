@@ -28,6 +28,7 @@ from replog.core.consumers import (
     ConsumerState,
     FailedEntries,
     FailedEntryAction,
+    StuckEntry,
 )
 from replog.core.membership import Members
 from replog.core.topics import NO_TOPICS, Topics
@@ -210,6 +211,7 @@ class StoredConsumer(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=Tr
     failed: FailedEntries | None = None
     owner: str = ""
     actions: dict[EntryId, FailedEntryAction] = {}
+    stuck: StuckEntry | None = None
 
 
 class _ConsumerFields(msgspec.Struct, frozen=True):
@@ -301,6 +303,7 @@ def _to_stored_consumer(
         failed=None if is_unchanged else consumer.failed,
         owner=consumer.owner,
         actions=consumer.actions,
+        stuck=consumer.stuck,
     )
 
 
