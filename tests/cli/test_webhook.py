@@ -1,13 +1,16 @@
 """`replog consume --post`, checked with the reference verifier of Standard Webhooks."""
 
 import json
+import shutil
 import socket
 import ssl
 import threading
 from base64 import b64encode
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import cycle
 from unittest.mock import patch
 
 import pytest
@@ -18,14 +21,16 @@ from replog.cli import webhook
 from replog.testing import free_ports
 from tests.cli.runner import invoke
 from tests.support.certificates import Authority
-from tests.support.cluster import ProcessCluster, replog
+from tests.support.cluster import MASTER, ProcessCluster, call, replog
+from tests.support.commands import running
 from tests.support.tools import needs
-from tests.support.waiting import DEADLINE_S, scaled
+from tests.support.waiting import DEADLINE_S, scaled, wait_until
 
 pytestmark = pytest.mark.processes
 
 NEW, OLD, OTHER = (f"whsec_{b64encode(bytes([n]) * 32).decode()}" for n in range(3))
-HANG, SLOW_HEADERS, SLOW_BODY = 0, 1, 2
+HANG, SLOW_HEADERS, SLOW_BODY, ECHO = 0, 1, 2, 3
+ORIGINS = webhook.LogOrigins("1f3a9c2b")
 
 
 @dataclass
@@ -52,12 +57,18 @@ class Receiver(BaseHTTPRequestHandler):
             server.is_over.wait(DEADLINE_S)
             self.close_connection = True
             return
+        if status == ECHO:
+            self.close_connection = True
+            self.wfile.write(self.raw_requestline + b"\r\n")
+            return
         if status in (SLOW_HEADERS, SLOW_BODY):
             self.close_connection = True
             with suppress(ConnectionError):
                 self.trickle(b"HTTP/1.1 200 OK\r\n" + (b"\r\n" if status == SLOW_BODY else b"X: "))
             return
         self.send_response(status)
+        if status == 429:
+            self.send_header("Retry-After", "120")
         self.send_header("Location", "/elsewhere")
         self.send_header("Content-Length", "0")
         self.end_headers()
@@ -76,16 +87,24 @@ class Receiver(BaseHTTPRequestHandler):
         pass
 
 
-@pytest.fixture
-def receiver():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
+@contextmanager
+def serving(handler):
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         server.deliveries, server.statuses, server.is_over = [], [], threading.Event()
         server.has_finished_trickling = False
         server.url = f"http://127.0.0.1:{server.server_port}/hook"
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            yield server
+        finally:
+            server.is_over.set()
+            server.shutdown()
+
+
+@pytest.fixture
+def receiver():
+    with serving(Receiver) as server:
         yield server
-        server.is_over.set()
-        server.shutdown()
 
 
 @pytest.fixture(scope="module")
@@ -157,9 +176,9 @@ def test_receiver_that_hangs_sends_headers_slowly_or_is_down_fails_the_attempt(
     receiver.statuses = [HANG, SLOW_HEADERS]
     down = f"http://127.0.0.1:{free_ports(1)[0]}"
     for url in (receiver.url, receiver.url, down):
-        sender = webhook.WebhookSender(url, [], "1f3a9c2b")
+        sender = webhook.WebhookSender(url, [])
         with closing(sender), pytest.raises(webhook.DeliveryError):
-            sender.send(Entry(1, "one"))
+            sender.send(ORIGINS, Entry(1, "one"))
 
 
 @pytest.mark.parametrize("scheme", ["http", pytest.param("https", marks=needs("openssl"))])
@@ -181,10 +200,10 @@ def test_request_is_sent_with_one_write_so_that_a_kill_cannot_split_it(
 
     host = f"127.0.0.1:{receiver.server_port}"
     url = f"{scheme}://user:p%40ss@{host}/hook?a=b"
-    with closing(webhook.WebhookSender(url, [], "1f3a9c2b")) as sender:
-        sender.send(Entry(1, "one"))
+    with closing(webhook.WebhookSender(url, [])) as sender:
+        sender.send(ORIGINS, Entry(1, "one"))
         monkeypatch.setattr(socket.socket, "send", record)
-        sender.send(Entry(2, "two"))
+        sender.send(ORIGINS, Entry(2, "two"))
         assert len(writes) == 1
     delivery = receiver.deliveries[-1]
     assert (delivery.path, json.loads(delivery.body)["message"]) == ("/hook?a=b", "two")
@@ -201,8 +220,8 @@ def wrap_accepted(listener, context):
 def test_success_status_counts_although_the_body_outlasts_the_deadline(receiver, monkeypatch):
     monkeypatch.setattr(webhook, "TIMEOUT_S", scaled(1.5))
     receiver.statuses = [SLOW_BODY]
-    with closing(webhook.WebhookSender(receiver.url, [], "1f3a9c2b")) as sender:
-        sender.send(Entry(1, "one"))
+    with closing(webhook.WebhookSender(receiver.url, [])) as sender:
+        sender.send(ORIGINS, Entry(1, "one"))
     assert not receiver.has_finished_trickling
 
 
@@ -212,6 +231,8 @@ def test_success_status_counts_although_the_body_outlasts_the_deadline(receiver,
         ([], NEW),
         (["--post", "URL", "--", "true"], NEW),
         (["--post", "localhost/hunter2"], NEW),
+        (["--post", "http://127.0.0.1:0/hunter2"], NEW),
+        (["--post", "http://hunter2..localhost/"], NEW),
         (["--post", "URL"], ""),
         (["--post", "URL"], "whsec_hunter2!"),
         (["--post", "URL"], "hunter2A"),
@@ -224,3 +245,154 @@ def test_usage_error_creates_no_consumer_and_prints_no_secret(client, receiver, 
     assert ended.returncode == 2
     assert "hunter2" not in ended.stderr
     assert "mistaken" not in [one.name for one in client.consumers()]
+
+
+@pytest.mark.parametrize(
+    ("variable", "name"),
+    [
+        ("SSL_CERT_FILE", "missing"),
+        ("SSL_CERT_FILE", "junk"),
+        ("SSL_CERT_FILE", "."),
+        ("SSL_CERT_DIR", "missing"),
+    ],
+)
+def test_unusable_ca_variable_is_named_before_any_request(tmp_path, variable, name):
+    (tmp_path / "junk").write_bytes(b"\xff junk")
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    env = {"SSL_CERT_FILE": None, variable: str(tmp_path / name)}
+    ended = invoke(
+        "consume", "a", "--post", f"https://{address}", "--url", f"http://{address}", env=env
+    )
+    assert (ended.exit_code, variable in ended.stderr) == (2, True)
+
+
+def test_untrusted_node_ends_the_sender_instead_of_being_retried(receiver, tmp_path):
+    url, env = f"https://127.0.0.1:{receiver.server_port}", {"SSL_CERT_FILE": str(tmp_path / "no")}
+    ended = invoke("consume", "a", "--post", receiver.url, "--url", url, env=env)
+    assert (ended.exit_code, "cannot read CA certificates" in ended.stderr) == (5, True)
+
+
+def test_error_omits_a_path_that_the_receiver_echoes(receiver):
+    receiver.statuses = [ECHO]
+    sender = webhook.WebhookSender(f"{receiver.url}/hunter2", [])
+    with closing(sender), pytest.raises(webhook.DeliveryError) as caught:
+        sender.send(ORIGINS, Entry(1, "one"))
+    assert str(caught.value) == "the receiver sent no valid HTTP response"
+
+
+@needs("openssl")
+def test_error_omits_a_host_that_the_certificate_lacks(receiver, monkeypatch, tmp_path):
+    authority, context = Authority(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.certify("DNS:other.invalid")
+    context.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
+    receiver.get_request = lambda: wrap_accepted(receiver.socket, context)
+    sender = webhook.WebhookSender(receiver.url.replace("http:", "https:"), [])
+    with closing(sender), pytest.raises(webhook.DeliveryError) as caught:
+        sender.send(ORIGINS, Entry(1, "one"))
+    assert str(caught.value) == "the receiver's certificate: IP address mismatch"
+
+
+@pytest.mark.parametrize(
+    ("value", "seconds"),
+    [
+        ("7", 7),
+        ("9" * 5000, webhook.RETRY_AFTER_S_MAX),
+        ("Thu, 26 Nov 2026 10:00:30 GMT", 30),
+        ("Thu Nov 26 10:00:30 2026", 30),
+        ("Thu, 26 Nov 2026 09:00:00 GMT", 0),
+        *((junk, 0) for junk in ("", "-1", "nan", "soon")),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_retry_after_is_seconds_or_a_date_within_the_cap(value, seconds):
+    assert webhook.parse_retry_after_s(value, datetime(2026, 11, 26, 10, tzinfo=UTC)) == seconds
+
+
+def stuck(client, name):
+    """Return the consumer's stuck entry and error, or None."""
+    found = [one for one in client.consumers() if one.name == name and one.stuck_id]
+    return (found[0].stuck_id, found[0].last_error) if found else None
+
+
+@pytest.mark.slow
+def test_sender_waits_for_the_cluster_and_shows_its_last_error_after_a_failover(receiver, tmp_path):
+    receiver.statuses = [429]
+    with ProcessCluster(tmp_path, failover=True) as cluster, Client(cluster.urls) as client:
+        with running(
+            "consume", "crm", "--post", receiver.url, "--url", ",".join(cluster.urls)
+        ) as sender:
+            assert "retrying" in sender.stderr.readline()
+            cluster.start_all().wait_voting()
+            expected = (
+                client.append("one").id,
+                "DeliveryError: the receiver responded with status 429",
+            )
+            assert wait_until(lambda: stuck(client, "crm"), "the error is shown") == expected
+            cluster.kill(cluster.current_master())
+            cluster.current_master()
+            assert wait_until(lambda: stuck(client, "crm"), "the new master shows it") == expected
+            assert len(receiver.deliveries) == 1, "Retry-After outlasts the usual backoff"
+        client.set_consumer("crm", "start")
+        assert stuck(client, "crm") is None
+
+
+@pytest.mark.slow
+def test_restores_keep_the_ids_of_earlier_entries_and_do_not_reuse_those_of_lost_ones(
+    receiver, tmp_path
+):
+    with ProcessCluster(tmp_path, secondaries=0) as cluster:
+        url = cluster.start_all().urls[0]
+        for number in range(3):
+            with Client(url) as client:
+                client.append(f"kept {number}")
+                assert invoke("backup", tmp_path / str(number), "--url", url).exit_code == 0
+                client.append(f"lost {number}")
+            ended = invoke("consume", "crm", "--post", receiver.url, "--until-now", "--url", url)
+            assert ended.exit_code == 0, ended.stderr
+            cluster.kill(MASTER)
+            shutil.rmtree(cluster.master.data)
+            assert (
+                invoke("restore", "--from", tmp_path / str(number), cluster.master.data).exit_code
+                == 0
+            )
+            cluster.start_all()
+    pairs = [(json.loads(d.body)["message"], d.headers["webhook-id"]) for d in receiver.deliveries]
+    assert len(pairs) > 6, "the restores repeated entries"
+    assert len(set(pairs)) == len({webhook_id for _, webhook_id in pairs}) == 6
+
+
+def test_workers_use_all_machines_behind_a_load_balancer_and_keep_each_topic_in_order(client):
+    topics = [f"spread-{number}" for number in range(3)]
+    client.append_many([str(number // 3) for number in range(12)], topics=topics * 4)
+    handled, all_topics_in_flight = [], threading.Barrier(len(topics), timeout=DEADLINE_S)
+
+    class Machine(Receiver):
+        def send_response(self, status):
+            all_topics_in_flight.wait()
+            super().send_response(status)
+
+    class Balancer(Receiver):
+        def do_POST(self):
+            body = self.rfile.read(int(self.headers["content-length"]))
+            status = call("POST", next(machines).url, body=body).status_code
+            handled.append(json.loads(body))
+            self.send_response(status)
+            self.end_headers()
+
+    with serving(Machine) as first, serving(Machine) as second, serving(Balancer) as balancer:
+        machines = cycle([first, second])
+        options = ["--topic", "spread-*", "--workers", "8", "--until-now", "--url", client.urls[0]]
+        assert invoke("consume", "spread", "--post", balancer.url, *options).exit_code == 0
+    assert len(first.deliveries) == len(second.deliveries) == 6
+    for topic in topics:
+        assert [one["message"] for one in handled if one["topic"] == topic] == ["0", "1", "2", "3"]
+
+
+def test_fail_on_error_reports_an_entry_until_its_retry_succeeds(client, receiver):
+    client.append_many(["one", "two"], topic="cron")
+    receiver.statuses = [500, 204, 500, 500]
+    options = ["--topic", "cron", "--post", receiver.url, "--tries", "1", "--url", client.urls[0]]
+    check = ["--until-now", "--fail-on-error"]
+    runs = [["--fail-on-error"], check, ["--until-now"], check, check]
+    assert [invoke("consume", "cron", *options, *run).exit_code for run in runs] == [2, 8, 0, 8, 0]

@@ -109,7 +109,7 @@ def test_oldest_stuck_entry_is_reported_until_it_succeeds(world):
         assert world.consumer.stuck.id == entry_id
         assert world.consumer.stuck.error.startswith("ValueError: no number")
         failing.remove(entry_id)
-        world.run(10.0)
+        world.run_until(lambda done=entry_id: world.consumer.handled_id == done)
     assert world.consumer.stuck is None
 
 

@@ -13,6 +13,7 @@ from replog.core.errors import ReplogError
 from replog.core.types import NO_ENTRY, EntryId
 from replog.storage.log import Log
 from replog.storage.lookup import CommittedSegment
+from replog.storage.origins import Origins
 from replog.storage.reader import CHUNK_BYTES, Page
 
 SMALL_PAGE_ENTRIES: Final = 1000
@@ -136,6 +137,10 @@ class AsyncLogReader:
         """Read the hash with one small read if possible, or else look up the batch."""
         page = self._disk_log.reader(id, id).try_read_page()
         return self._disk_log.end_of_batch(id).head.hash if page is None else page.hash
+
+    async def origins(self) -> Origins:
+        """Return the logs that this one was restored from. Raises: StorageError."""
+        return await self._run_in_thread(self._disk_log.origins)
 
     async def key_of(self, id: EntryId) -> str | None:
         """Return the idempotency key of a stored entry, if it has one. Raises: DamagedLogError."""

@@ -6,6 +6,7 @@ tests/processes/test_backup.py covers backups of running nodes.
 import json
 import re
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -115,6 +116,8 @@ def test_restore_to_an_id_creates_a_new_log_of_complete_batches(backup, tmp_path
     header = (data / "segments" / "00000000000000000001.ndjson").read_text().partition("\n")[0]
     segment_header = json.loads(header)["segment"]
     assert (segment_header["log_id"], segment_header["restored_from"]) == (state.log_id, OLD)
+    with closing(Log.open(PosixFilesystem(), str(data), log_id=state.log_id)) as log:
+        assert log.origins() == {OLD: last_id}
 
 
 @pytest.mark.parametrize(

@@ -10,4 +10,5 @@ topic_router   wakes the subscribers whose topic filter matches
 topics         `/topics`
 consumers      `/consumers`
 segments       `/segments`
+origins        `/origins`
 """
