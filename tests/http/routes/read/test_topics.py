@@ -45,7 +45,19 @@ def test_condition_on_a_topic_is_split_at_its_last_colon():
 
 @each(
     "query",
-    [b":3", b"a:", b"a:-1", b"a:x", b"a*:1", b"%ff:1", b"a:1&expect=a:1", b"a:1&expect=1"],
+    [
+        b":3",
+        b"a:",
+        b"a:-1",
+        b"a:x",
+        b"a*:1",
+        b"%ff:1",
+        b"a:1&expect=a:1",
+        b"a:1&expect=1",
+        b"a:1,b:0",
+        b"a%3A1%2C+b%3A0",
+        b"a:1-1f3a9c2b,b:0",
+    ],
 )
 def test_invalid_condition_on_a_topic_is_refused(query):
     with pytest.raises(HttpError) as caught:
