@@ -10,6 +10,9 @@ REPLOG_URL lists the nodes, separated by commas. The default is http://127.0.0.1
 Each order is a topic of events, and each product is a topic of changes to its stock. A command
 reads the topics that it depends on, decides, and appends only if none of them has changed meanwhile
 (`expect`). Otherwise it reads and decides again. Any number of commands may run at once.
+
+The shop needs each topic's whole history, so keep retention off. Once the log has been trimmed, it
+continues only the orders whose first event is still there, and places no new ones.
 """
 
 import os
@@ -28,17 +31,25 @@ NEXT = {
 """The events that are valid in each state. An event is named after the state that it leads to."""
 
 
+def require_whole_log(client: Client, order: str) -> None:
+    """Exit if entries were deleted: a shipped order could look new, or the stock be wrong."""
+    if {node.first_id for node in client.status().nodes} != {1}:
+        raise SystemExit(f"the history of {order} may be incomplete: the log has been trimmed")
+
+
 def record(client: Client, order: str, event: str, product: str | None = None) -> None:
     """Append an event, and reserve one item of `product` with it: both are stored, or neither."""
     while True:
         state, last_id = "new", 0
         for entry in client.read(topic=order, level="master"):  # Invalid events are ignored.
             state, last_id = entry.message if entry.message in NEXT[state] else state, entry.id
+        changes = [] if product is None else list(client.read(topic=product, level="master"))
+        if state == "new":  # Checked after the reads, because a trim may happen at any time.
+            require_whole_log(client, order)
         if event not in NEXT[state]:
             raise SystemExit(f"{order} is {state}, and cannot be {event}")
         new, expect = {order: event}, {order: last_id}
         if product is not None:
-            changes = list(client.read(topic=product, level="master"))
             if sum(int(change.message) for change in changes) < 1:
                 raise SystemExit(f"{product} is sold out")
             new[product], expect[product] = "-1", changes[-1].id
