@@ -1,11 +1,19 @@
 """Forwarding that a client requests with `Replog-Pass-On`, and its restrictions."""
 
+import asyncio
 import json
+import time
+from math import inf
+from types import SimpleNamespace
 
+import pytest
+
+from replog.http.forwarding import MASTER_CHECK_INTERVAL_S, ForwardedRequest, Forwarder
+from replog.http.peer_client import NoResponseError
 from replog.node.status import Role
 from tests.http.each import each
 from tests.http.server_pool import PooledServer
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 JSON = {"Content-Type": "application/json"}
 FORWARD = {**JSON, "Replog-Pass-On": "1"}
@@ -94,3 +102,32 @@ def test_requests_are_forwarded_only_to_members(master, secondary):
     response = master.request("PUT", f"/delay?node={secondary.url}", b'{"seconds":3}', FORWARD)
     assert (response.status, response.problem()["parameter"]) == (400, "node")
     assert secondary.node.delay_s == 0
+
+
+def test_request_that_expires_during_the_check_for_a_new_master_does_not_end_the_checks():
+    node = SimpleNamespace(master_url="old", peer_url=str, stopping=asyncio.Event())
+
+    async def never_responds(*_, **__):
+        await asyncio.Event().wait()
+
+    async def send_and_replace_the_master(timeout_s):
+        node.master_url, loop = "old", asyncio.get_running_loop()
+        sending = asyncio.ensure_future(
+            forwarder.send_to_master(
+                "old", ForwardedRequest("GET", "/"), deadline=loop.time() + timeout_s
+            )
+        )
+        await asyncio.sleep(0)
+        node.master_url = "new"
+        time.sleep(2 * MASTER_CHECK_INTERVAL_S)  # noqa: ASYNC251 - both timers are then due at once
+        with pytest.raises(NoResponseError, match="the master changed"):
+            await asyncio.wait_for(sending, DEADLINE_S)
+
+    async def run():
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+        await send_and_replace_the_master(MASTER_CHECK_INTERVAL_S / 2)
+        await send_and_replace_the_master(inf)
+
+    forwarder, errors = Forwarder(node, never_responds), []
+    asyncio.run(run())
+    assert errors == []

@@ -1,9 +1,10 @@
-"""Appends through each single URL of a failover cluster under `kill -9`."""
+"""Appends through each single URL of a failover cluster while its master is killed or replaced."""
 
 from __future__ import annotations
 
 import threading
 from collections import Counter
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from replog import Client, ClientError
 from tests.support.cluster import ProcessCluster, call, verify
 from tests.support.commands import running
+from tests.support.slow_disk import SlowDisk
 from tests.support.waiting import DEADLINE_S, wait_until
 
 APPENDS_PER_PHASE = 10
@@ -95,3 +97,48 @@ def test_appends_through_any_single_url_survive_failover_and_are_stored_once(
         for node in sorted(cluster.nodes, key=new_master.__eq__):
             cluster.stop(node)
         verify(cluster)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["transfer", "shutdown"])
+def test_appends_in_progress_during_a_transfer_get_their_results(tmp_path: Path, how: str) -> None:
+    """One secondary is too slow for `w=all`, and in a transfer the master's own disk hangs too."""
+    with ProcessCluster(tmp_path, failover=True) as cluster, ThreadPoolExecutor(4) as threads:
+        old, new, slow = cluster.nodes
+        disk = SlowDisk(cluster.node[old], tmp_path / "disk")
+        cluster.start_all().wait_voting()
+        call("POST", f"{cluster.url(old)}/logs?w=all&key=first", body='{"message":"first"}')
+        call("PUT", f"{cluster.url(slow)}/delay", body='{"seconds":60}').raise_for_status()
+
+        def append(node: str, query: str) -> tuple[str, Future]:
+            message, url = f"{node} {query}", f"{cluster.url(node)}/logs?{query}"
+            return message, threads.submit(call, "POST", url, body=f'{{"message":"{message}"}}')
+
+        def last_id(node: str) -> int:
+            return call("GET", f"{cluster.url(node)}/health").json()["last_id"]
+
+        appends = [append(old, "w=all")]
+        wait_until(lambda: last_id(new) == 2, "the next master has the first append")
+        if how == "transfer":
+            disk.hold()
+            appends += [append(old, "w=1"), append(old, "key=k"), append(new, "w=majority")]
+            wait_until(lambda: disk.is_syncing, "the master's disk hangs")
+            call(
+                "PUT", f"{cluster.url(old)}/members/master", body=f'{{"node":"{cluster.url(new)}"}}'
+            )
+        else:
+            cluster.stop(old)
+        call("PUT", f"{cluster.url(slow)}/delay", body='{"seconds":0}')
+        if how == "transfer":
+            wait([future for _, future in appends[1:]], DEADLINE_S)
+            disk.release()
+        responses = {message: future.result() for message, future in appends}
+        expected = 200 if how == "transfer" else 202
+        assert {each.status_code for each in responses.values()} == {expected}, cluster.explain()
+        assert not any("idempotency-replayed" in each.headers for each in responses.values())
+        with Client(cluster.url(new)) as client:
+            client.wait_for(1 + len(responses), w="majority", timeout=DEADLINE_S)
+            stored = [(entry.id, entry.message) for entry in client.read()][1:]
+        assert stored == sorted(
+            (each.json()["log"]["id"], text) for text, each in responses.items()
+        )

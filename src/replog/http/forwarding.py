@@ -23,6 +23,7 @@ from urllib.parse import quote
 import msgspec
 from starlette.types import Scope
 
+from replog.core.timeouts import ELECTION_TIMEOUT_S_DEFAULT
 from replog.http.api_schema import Parameter
 from replog.http.auth import FORWARDED_HEADER
 from replog.http.peer_client import NoConnectionError, NoResponseError, PeerClient
@@ -46,13 +47,22 @@ LOG_MASTER_HEADER_DOC: Final = {
 MASTER_WAIT_TIMEOUT_S: Final = 5.0
 """How long a request waits for a master to be elected before it fails.
 
-An election takes less than a second, or about two if the old master hangs.
+An election takes less than a second, or about two if the old master hangs. With a raised election
+timeout, `_extra_election_s` is added.
 """
 REPLACED_MASTER_GRACE_S: Final = 1.0
 """How long a request that cannot be repeated still waits for a master that has been replaced.
 
 A master that stepped down responds within this time. Only its response can tell the outcome.
 """
+RECENT_REQUEST_S: Final = 0.5
+"""Any request may wait this long after it was sent, even if the master has been replaced.
+
+A master that transfers its leadership responds sooner, which saves a repetition. The requests to a
+master that hangs are mostly older, so they do not wait.
+"""
+STOP_GRACE_S: Final = 0.1
+"""How long a stopping node still waits for the master. It must respond before its server closes."""
 READ_TIMEOUT_S: Final = 1.0
 """How long a read waits for the master before this node responds from its own state."""
 LEADER_CHECK_TIMEOUT_S: Final = 2.0
@@ -133,17 +143,15 @@ class _Attempt:
     url: str
     timeout: asyncio.Timeout
     is_repeatable: Callable[[], bool]
-    is_sent: bool = False
+    sent_at: float | None = None
 
     def mark_sent(self) -> None:
-        self.is_sent = True
+        self.sent_at = asyncio.get_running_loop().time()
 
-    def withdraw(self, now: float) -> None:
-        """Stop waiting for the response, at once unless the outcome would then stay unknown."""
-        if self.timeout.expired():
-            return
-        grace_s = REPLACED_MASTER_GRACE_S if self.is_sent and not self.is_repeatable() else 0.0
-        self.timeout.reschedule(min(now + grace_s, self.timeout.when() or inf))
+    def withdraw(self, at: float) -> None:
+        """Stop waiting for the response at the time `at`, unless the request ends earlier."""
+        if not self.timeout.expired():
+            self.timeout.reschedule(min(at, self.timeout.when() or inf))
 
 
 class Forwarder:
@@ -185,6 +193,7 @@ class Forwarder:
             HttpError: not-ready, stopping, no-answer, or an error from `serve_locally`.
         """
         node, may_forward = self._node, can_forward(dict(scope["headers"]))
+        timeout_s += _extra_election_s(node)
         budget = RetryBudget(node, asyncio.get_running_loop().time() + timeout_s)
         unanswered: HttpError | None = None
         while await budget.wait_for_next_attempt():
@@ -273,7 +282,9 @@ class Forwarder:
         except TimeoutError as error:
             is_master = url == self._node.master_url
             reason = "the master did not respond in time" if is_master else "the master changed"
-            raise (NoResponseError if attempt.is_sent else NoConnectionError)(reason) from error
+            raise (NoConnectionError if attempt.sent_at is None else NoResponseError)(
+                reason
+            ) from error
         finally:
             self._attempts.discard(attempt)
         response.headers.append((b"log-master", url.encode()))
@@ -318,16 +329,25 @@ class Forwarder:
     def _check_master(self) -> None:
         """Withdraw the requests that were sent to a node that is no longer the master.
 
-        A master that hangs would never report that it has been replaced.
+        A master that hangs would never report that it has been replaced. A stopping node withdraws
+        all requests.
         """
         # Schedule the next check first, so that an error in this one cannot end the checks.
         self._is_check_scheduled = False
         if self._attempts:
             self._schedule_master_check()
         now, master = asyncio.get_running_loop().time(), self._node.master_url
-        for attempt in [attempt for attempt in self._attempts if attempt.url != master]:
+        is_stopping = self._node.stopping.is_set()
+        for attempt in [each for each in self._attempts if each.url != master or is_stopping]:
             self._attempts.remove(attempt)
-            attempt.withdraw(now)
+            if is_stopping:
+                attempt.withdraw(now + STOP_GRACE_S)
+            elif attempt.sent_at is None:
+                attempt.withdraw(now)
+            elif attempt.is_repeatable():
+                attempt.withdraw(attempt.sent_at + RECENT_REQUEST_S)
+            else:
+                attempt.withdraw(now + REPLACED_MASTER_GRACE_S)
 
 
 class RetryBudget:
@@ -337,14 +357,15 @@ class RetryBudget:
         """No attempt starts after `deadline`, a time on the event loop's clock."""
         self._stopping = node.stopping
         self._clock = asyncio.get_running_loop().time
-        self._deadline = deadline
+        self.deadline = deadline
         self._last_attempt_at = self._clock()
-        self._give_up_at = self._last_attempt_at + MASTER_WAIT_TIMEOUT_S
+        self._master_wait_s = MASTER_WAIT_TIMEOUT_S + _extra_election_s(node)
+        self._give_up_at = self._last_attempt_at + self._master_wait_s
         self._backoff_s = 0.0
 
     @property
     def is_past_deadline(self) -> bool:
-        return self._clock() >= self._deadline
+        return self._clock() >= self.deadline
 
     async def wait_for_next_attempt(self) -> bool:
         """Wait before each attempt except the first.
@@ -354,14 +375,19 @@ class RetryBudget:
         now = self._clock()
         # An attempt that took this long reached a master, so the wait for a master starts over.
         if now - self._last_attempt_at > 2 * BACKOFF_S_MAX:
-            self._give_up_at = now + MASTER_WAIT_TIMEOUT_S
-        if now >= min(self._give_up_at, self._deadline) or self._stopping.is_set():
+            self._give_up_at = now + self._master_wait_s
+        if now >= min(self._give_up_at, self.deadline) or self._stopping.is_set():
             return False
         if self._backoff_s:
             await asyncio.sleep(self._backoff_s)
         self._backoff_s = min(self._backoff_s + BACKOFF_STEP_S, BACKOFF_S_MAX)
         self._last_attempt_at = self._clock()
         return True
+
+
+def _extra_election_s(node: Node) -> float:
+    """Return how much longer than by default two elections may take with this node's setting."""
+    return 2 * max(0.0, node.election_timeout_s - ELECTION_TIMEOUT_S_DEFAULT)
 
 
 def _no_response_error(url: str, error: Exception) -> HttpError:

@@ -112,18 +112,18 @@ class AckTracker:
             in_doubt_reason = in_doubt_reason or InDoubtReason.NOT_COMMITTED
         if append.last_id > self._state.durable_head.last_id:
             in_doubt_reason = reason_if_not_durable
-        entries = (
+        # The entries of a replayed append may be from any epoch.
+        has_stepped_down = self._leader.is_stopping and not self._state.can_commit_alone
+        pending = AppendPending(
             append.first_id,
             append.last_id,
             append.required_copies,
             holders,
             append.is_replayed,
+            in_doubt_reason,
+            self._leader.epoch if has_stepped_down and not append.is_replayed else None,
         )
-        out.append(
-            AnswerAppend(
-                append.event.request, AppendPending(*entries, in_doubt_reason=in_doubt_reason)
-            )
-        )
+        out.append(AnswerAppend(append.event.request, pending))
 
     def respond_pending_if_deposed(self, out: list[Effect]) -> None:
         """Respond with `AppendPending` to all waiting appends if this leader was replaced."""

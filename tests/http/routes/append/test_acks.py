@@ -38,7 +38,7 @@ def test_acks_list_the_nodes_that_have_the_entry(master):
         "id": 1,
         "required": 3,
         "met": True,
-        "batch": {"first_id": 1, "last_id": 1, "hash": head.hash.hex()},
+        "batch": {"first_id": 1, "last_id": 1, "hash": head.hash.hex(), "epoch": 1},
         "acks": [
             {
                 "url": url,

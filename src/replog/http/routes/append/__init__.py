@@ -8,5 +8,6 @@ validation  checks the fields, and builds an `AppendRequest`
 options     the write concern, timeout, idempotency key, condition and topic
 schemas     describes the body in the OpenAPI document
 forwarding  sends an append to the master, and retries it with an idempotency key
+step_down   asks the next master about an append that was in progress when this one stepped down
 acks        `GET /logs/{id}/acks`
 """

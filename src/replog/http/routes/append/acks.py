@@ -10,7 +10,7 @@ from starlette.types import Receive, Scope, Send
 
 from replog.core.effects import RefusalReason, Refused
 from replog.core.errors import StorageError
-from replog.core.types import EntryId, NodeId
+from replog.core.types import EntryId, Epoch, NodeId
 from replog.core.write_concern import WriteConcern
 from replog.http.api_schema import (
     Parameters,
@@ -88,7 +88,7 @@ _EXAMPLE_RESPONSE = Receipt(
     id=EntryId(7),
     required=3,
     is_met=False,
-    batch=BatchOfEntry(EntryId(6), EntryId(8), hash="5f" * 32),
+    batch=BatchOfEntry(EntryId(6), EntryId(8), hash="5f" * 32, epoch=Epoch(1)),
     holders=(
         Holder(
             "http://127.0.0.1:8000",
