@@ -396,3 +396,23 @@ def test_scrubber_finds_corruption_in_previously_verified_data():
         assert found[0].before == before == log.head
         repaired(log)
         assert_fully_repaired(disk, log)
+
+
+@pytest.mark.parametrize("offset", [20, -20], ids=["header", "trailer"])
+def test_first_batch_of_a_trimmed_log_is_repaired(offset):
+    """The corrupt batch is the only record in the segments of where the log starts."""
+    files = changed(ORIGINAL.files, ORIGINAL.segments[0], None)
+    path = ORIGINAL.segments[1]
+    first = ORIGINAL.batch_at(path, 0)
+    corrupt = bytearray(files[path])
+    corrupt[offset % first.span.stop] ^= 1
+    disk, log = opened(changed(files, path, bytes(corrupt)))
+    [damage] = log.damage
+
+    foreign = b"".join(FOREIGN.files[one] for one in FOREIGN.segments[1:])
+    with pytest.raises(BadBatch):
+        log.repair(damage, foreign)
+    log.repair(damage, files[path])
+
+    assert (log.head, log.damage) == (END, ())
+    assert files_of(disk) == segments(files)
