@@ -416,3 +416,16 @@ def test_first_batch_of_a_trimmed_log_is_repaired(offset):
 
     assert (log.head, log.damage) == (END, ())
     assert files_of(disk) == segments(files)
+
+
+def test_append_that_meets_a_corrupt_header_reports_damage():
+    """A new segment's header is derived from the previous one, which was verified long ago."""
+    _, source = new_log()
+    append_durably(source, "x" * 2000)
+    disk, log = new_log()
+    log.append_batches(stream(source))
+    log.sync()
+    disk.flip_bit(ORIGINAL.segments[0], 15, 0)
+    with pytest.raises(DamagedLogError):
+        append_durably(log, "opens a segment")
+    assert log.damage
