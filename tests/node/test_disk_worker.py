@@ -267,6 +267,20 @@ async def test_accepted_loss_is_persisted_when_a_newer_update_supersedes_it(benc
     assert bench.directory.state.is_loss_unsettled, "the latest update wins"
 
 
+async def test_truncation_waits_until_the_lost_tail_is_recorded(bench):
+    """After a crash, the truncated log would otherwise look complete."""
+    bench.directory.update_state(is_loss_unsettled=False)
+    bench.disk.refuses = ("node.json",)
+    bench.writer.submit(StoreTailLoss(is_resolved=False))
+    bench.writer.submit(TruncateLog(bench.heads[0]))
+    await until(lambda: bool(bench.events), "the truncation is attempted")
+    assert kinds(bench.events)[0] is DiskWriteDelayed
+    assert bench.directory.log.head == bench.heads[2]
+    bench.disk.refuses = ()
+    await until(lambda: LogTruncated(bench.heads[0]) in bench.events, "the log is truncated")
+    assert bench.directory.state.is_loss_unsettled
+
+
 async def test_stop_abandons_a_truncation_that_waits_for_space(bench):
     bench.disk.refuses = ("quarantine/",)
     bench.writer.submit(TruncateLog(GENESIS))
