@@ -3,7 +3,7 @@
 PURE.
 
 Each case runs 1,000 seeds of one simulator. In `tests.simulator`, every fourth seed may destroy the
-last copy and checks only safety. In `tests.core.harness.raft_world`, the nodes elect their masters.
+last copy and checks only safety. In `raft_histories`, the nodes elect their masters.
 """
 
 from __future__ import annotations
@@ -12,9 +12,8 @@ from collections import Counter
 from pathlib import Path
 
 from reliability.harness import Counts, Harness
-from tests.core.harness.raft_histories import check_history
+from tests.core.harness.raft_histories import check_mixed_history
 from tests.simulator.history import run_mixed
-from tests.simulator.raft_storage import StoredWorld
 
 SEEDS = 1000
 
@@ -29,17 +28,12 @@ def run_seeds(case: int, directory: Path) -> Counts:
 
 
 def run_elections(case: int, directory: Path) -> Counts:
-    """Run the seeds of a case. Every fiftieth seed uses the real storage code.
-
-    Of the others, a third trim the log and a third have writers that race on a topic condition.
-    """
+    """Run the seeds of a case with elected masters, and count the events that they covered."""
     del directory
+    counts: Counter[str] = Counter()
     for seed in range(case * SEEDS, (case + 1) * SEEDS):
-        if seed % 50:
-            check_history(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
-        else:
-            check_history(seed, StoredWorld)
-    return {"over the real storage": SEEDS // 50}
+        counts.update(check_mixed_history(seed).counts)
+    return counts
 
 
 HARNESSES = (

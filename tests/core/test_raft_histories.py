@@ -1,20 +1,38 @@
-"""The guarantees hold in random histories with elected masters."""
+"""The guarantees hold in random histories with elected masters and real storage."""
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
-from tests.core.harness.raft_histories import check_history
+from tests.core.harness.raft_histories import check_mixed_history
+
+REQUIRED_EVENTS = {
+    "running master corrupted",
+    "corrupt batches rejected",
+    "master found damage",
+    "log corrupted",
+    "trimmed",
+    "lease granted",
+    "job retried later",
+    "start failed on a full disk",
+    "DamageRepaired",
+    "DiskWriteDelayed",
+    "LogTruncated",
+    "PersistRefused",
+}
+"""What must occur in the slow run, so that the test fails if a fault stops having an effect."""
 
 
-@pytest.mark.parametrize("seed", range(75))
+@pytest.mark.parametrize("seed", range(12))
 def test_acknowledged_or_visible_entries_are_never_lost(seed: int) -> None:
-    """A third of the histories trim the log, and another third use conditions on topics."""
-    check_history(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
+    check_mixed_history(seed)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(1000, 1150, 50))
-def test_no_entry_is_lost_in_hundreds_of_histories(first: int) -> None:
-    for seed in range(first, first + 50):
-        check_history(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
+def test_no_entry_is_lost_in_many_histories_that_cover_every_fault() -> None:
+    counts: Counter[str] = Counter()
+    for seed in range(1000, 1080):
+        counts += check_mixed_history(seed).counts
+    assert REQUIRED_EVENTS - counts.keys() == set()

@@ -1,32 +1,33 @@
-"""Runs the `raft_world` histories with real logs on simulated disks."""
+"""Scripted scenarios for elected masters with real logs on simulated disks."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.core.harness.raft_histories import check_history
 from tests.core.harness.raft_scenarios import bootstrap, lose_tails, with_unreplicated_tail
 from tests.simulator.raft_storage import StoredWorld
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_guarantees_hold_with_real_logs(seed: int) -> None:
-    check_history(seed, StoredWorld)
+def with_entries(world: StoredWorld, count: int = 12) -> StoredWorld:
+    """Append entries that fill several segments on every node."""
+    for number in range(count):
+        world.append(world.master.name, b"%d" % number, concern="all")
+        world.run(0.1)
+    for node in world.nodes.values():
+        node.note_durable()
+    return world
 
 
 @pytest.mark.parametrize("seed", range(2))
 def test_logs_corrupted_at_different_offsets_repair_each_other_without_a_master(seed: int) -> None:
-    world = bootstrap(StoredWorld(seed))
-    for number in range(12):
-        world.append(world.master.name, b"%d" % number, concern="all")
-        world.run(0.5)
-    for name, node in world.nodes.items():
-        node.note_durable()
+    world = with_entries(bootstrap(StoredWorld(seed)))
+    for name, batches in zip("abc", (2, 4, 6), strict=True):
         world.stop(name, power=False)
-    assert all(world.rot(name, batches) for name, batches in zip("abc", (2, 4, 6), strict=True))
+        assert world.corrupt(name, batches)
     for name in world.nodes:
         world.start(name)
-    assert all(node.core.follower.state.repair.damage for node in world.nodes.values())
+        world.scrub(name)
+    world.run_until(lambda: all(node.core.state.repair.damage for node in world.nodes.values()))
     world.check_end()
 
 
@@ -43,9 +44,3 @@ def test_cluster_continues_with_the_longest_log_when_all_logs_lose_their_tails(s
     world.run_until(lambda: world.master is not None)
     assert world.master.name == master
     world.check_end()
-
-
-@pytest.mark.slow
-def test_guarantees_hold_with_real_logs_in_fifty_more_histories() -> None:
-    for seed in range(100, 150):
-        check_history(seed, StoredWorld)

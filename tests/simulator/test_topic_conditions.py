@@ -9,11 +9,11 @@ from replog.core.append.request import Append
 from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.topics import TopicLastIdCache
 from tests.core.harness.raft_histories import check_history
-from tests.core.harness.raft_world import RaftWorld
 from tests.simulator import actions
 from tests.simulator.history import run
 from tests.simulator.keyed_appends import draw_write_options
 from tests.simulator.payloads import unique_payloads
+from tests.simulator.raft_storage import StoredWorld
 from tests.simulator.violation import Violation, raise_violation
 
 TOPICS = ("order:1", "order:2", "stock", "price")
@@ -82,7 +82,7 @@ def test_simulator_finds_a_planted_bug_in_conditions(bug, monkeypatch):
         list(map(run, SEEDS))
 
 
-class FailoverWorld(RaftWorld):
+class FailoverWorld(StoredWorld):
     """Nodes that elect their master, where each conditional append names two topics."""
 
     def __init__(self, *args, **kwargs):
@@ -136,16 +136,8 @@ class FailoverWorld(RaftWorld):
 
 
 def run_with_failover():
-    """Run one history for each seed, and return the clusters."""
-    worlds = []
-
-    def create_world(*args, **kwargs):
-        worlds.append(FailoverWorld(*args, **kwargs))
-        return worlds[-1]
-
-    for seed in SEEDS:
-        check_history(seed, create_world, has_topics=True)
-    return worlds
+    """Run a few histories, and return the clusters."""
+    return [check_history(seed, FailoverWorld, has_topics=True) for seed in SEEDS[:4]]
 
 
 def test_conditions_on_several_topics_hold_across_failovers():

@@ -1,16 +1,16 @@
-"""Seeded random histories of a `raft_world` cluster, which check elections, commits and reads."""
+"""Seeded random histories of a cluster with elected masters and real storage."""
 
 from __future__ import annotations
 
-from replog.core.events import LeaderTransferRequested, MemberChangeRequested, TrimRequested
+from replog.core.events import LeaderTransferRequested, MemberChangeRequested
 from replog.core.raft import RaftRole
-from replog.core.types import EntryId, ticks
+from replog.core.types import ticks
 from tests.core.harness.raft_scenarios import bootstrap
-from tests.core.harness.raft_world import RaftWorld
+from tests.simulator.raft_storage import StoredWorld
 
 
 def run_history(
-    world: RaftWorld, steps: int, *, trims: bool = False, has_topics: bool = False
+    world: StoredWorld, steps: int, *, trims: bool = False, has_topics: bool = False
 ) -> None:
     """Append and read while nodes crash, pause and are partitioned."""
     rng = world.random
@@ -21,10 +21,9 @@ def run_history(
         chosen = [one for one in names if world.state(one) not in {None, RaftRole.FOLLOWER}]
         name = rng.choice(chosen if chosen and rng.random() < 0.5 else names)
         read(world, name)
-        if trims and world.master and world.master.disk.log and rng.random() < 0.2:
-            first = rng.choice(world.master.disk.log)  # treat each batch as a segment
-            world.deliver(world.master, TrimRequested(EntryId(first.after.last_id + 1)))
-        match rng.randrange(18):
+        if trims and world.master and rng.random() < 0.1:
+            world.trim(world.master, rng.randint(0, world.shown[world.master.name]))
+        match rng.randrange(22):
             case 0 | 1:
                 if world.nodes[name].core is not None:
                     world.stop(name, power=rng.random() < 0.5)
@@ -52,13 +51,33 @@ def run_history(
                 change_membership(world, name)
             case 11:
                 damage_disk(world, name)
+            case 12:
+                corrupt_running_node(world, name, number)
+            case 13 if rng.random() < 0.5:
+                world.fill_disk(name)
+            case 13 | 14:
+                recover(world)
+            case 15:
+                to = world.master.name if world.master and rng.random() < 0.8 else name
+                world.acquire_lease(to, rng.choice(("mailer", "indexer")))
             case _ if has_topics:
                 append_to_topic(world, name, number)
             case _:
                 append(world, name, number)
 
 
-def change_membership(world: RaftWorld, name: str) -> None:
+def recover(world: StoredWorld) -> None:
+    """End all outages. Otherwise most of a history would pass without a master."""
+    world.free_disks()
+    world.heal()
+    for name, node in world.nodes.items():
+        world.wake(name)
+        if node.core is None:
+            world.start(name)
+    world.run(1.0)
+
+
+def change_membership(world: StoredWorld, name: str) -> None:
     """Add a node, or remove one if at least three remain."""
     if world.master is None:
         return
@@ -75,7 +94,7 @@ def change_membership(world: RaftWorld, name: str) -> None:
         world.deliver(world.master, MemberChangeRequested(add_peer_url=joins))
 
 
-def damage_disk(world: RaftWorld, name: str) -> None:
+def damage_disk(world: StoredWorld, name: str) -> None:
     """Wipe or corrupt one disk, or make every node lose its tail."""
     if world.may_hurt(name) and world.random.random() < 0.3:
         world.black_out()
@@ -83,11 +102,28 @@ def damage_disk(world: RaftWorld, name: str) -> None:
         world.stop(name, power=True)
         if world.random.random() < 0.5:
             world.wipe(name)
-        elif world.random.random() < 0.5 or not world.rot(name, world.random.randint(1, 5)):
+        elif world.random.random() < 0.5 or not world.corrupt(name, world.random.randint(1, 5)):
             world.lose_end(name, world.random.randint(1, 5))
 
 
-def append(world: RaftWorld, name: str, number: int) -> None:
+def corrupt_running_node(world: StoredWorld, name: str, number: int) -> None:
+    """Flip a bit in the log of a running node, which a follower that was down may then need."""
+    rng = world.random
+    if not world.may_hurt(name):
+        world.scrub(name)
+        return
+    behind = rng.choice([one for one in world.members() if one != name])
+    world.stop(behind, power=False)
+    for part in range(rng.randint(0, 4)):
+        world.append(world.master.name if world.master else name, b"c%d.%d" % (number, part))
+        world.run(0.1)
+    world.nodes[name].note_durable()
+    world.corrupt(name, rng.randint(1, 3))
+    world.start(behind)
+    world.run(rng.choice((0.0, 1.0, 5.0)))
+
+
+def append(world: StoredWorld, name: str, number: int) -> None:
     """Send one to three appends, usually to the leader, or retry one that had a key."""
     rng = world.random
     options = {
@@ -108,7 +144,7 @@ def append(world: RaftWorld, name: str, number: int) -> None:
         world.append(to, text, keys=keys, **options)
 
 
-def append_to_topic(world: RaftWorld, name: str, number: int) -> None:
+def append_to_topic(world: StoredWorld, name: str, number: int) -> None:
     """Send several appends to one topic, most of them with the same precondition."""
     rng = world.random
     topic = rng.choice(("order", "stock", None))
@@ -124,7 +160,7 @@ def append_to_topic(world: RaftWorld, name: str, number: int) -> None:
             world.append(to, text, topics=(topic,) if topic else (), **options)
 
 
-def read(world: RaftWorld, name: str) -> None:
+def read(world: StoredWorld, name: str) -> None:
     """Send a read with random requirements to a node, which may be a deposed leader."""
     rng = world.random
     options = {}
@@ -138,9 +174,13 @@ def read(world: RaftWorld, name: str) -> None:
 
 
 def check_history(
-    seed: int, kind: type[RaftWorld] = RaftWorld, *, trims: bool = False, has_topics: bool = False
-) -> None:
-    """Run one seeded history. The world asserts the guarantees as it runs."""
+    seed: int,
+    kind: type[StoredWorld] = StoredWorld,
+    *,
+    trims: bool = False,
+    has_topics: bool = False,
+) -> StoredWorld:
+    """Run one seeded history, and return its cluster, which asserts the guarantees as it runs."""
     late = "" if seed % 4 else "bc"[seed % 8 // 4 :]
     world = kind(seed, nodes=3 if seed % 3 else 5, late=late, drift=50 * (seed % 2))
     if not late:
@@ -148,3 +188,9 @@ def check_history(
     run_history(world, 150, trims=trims, has_topics=has_topics)
     world.latency, world.disk = 2, 2
     world.check_end()
+    return world
+
+
+def check_mixed_history(seed: int) -> StoredWorld:
+    """Run a history whose seed also decides whether it has trims, topics or both."""
+    return check_history(seed, trims=seed % 5 in {1, 3}, has_topics=seed % 5 in {2, 3})

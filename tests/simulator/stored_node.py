@@ -1,0 +1,174 @@
+"""A node of a cluster with elected masters, which runs the real storage on a simulated disk.
+
+PURE.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+from msgspec import structs
+
+from replog.core import effects, events
+from replog.core.config import RaftConfig
+from replog.core.errors import FormatError
+from replog.core.messages import Batches
+from replog.core.raft import Raft
+from replog.core.types import GENESIS, Incarnation, LogId, NodeId, Tick
+from replog.node.bootstrap import stored_state
+from replog.node.directory import DataDirectory, open_directory
+from replog.node.disk_jobs import DiskEffect, DiskJobs, DiskStep, StoreDurableMark, SyncLog
+from replog.node.links import BatchVerifier
+from replog.node.status import Role
+from replog.storage.batches import BadBatch
+from tests.core.harness.raft_node import Node
+from tests.simulator.disk import SimFilesystem
+from tests.simulator.images import Directory
+from tests.simulator.invariants import SEGMENTS
+from tests.simulator.log_reads import LogReads, ReadEffect
+from tests.simulator.stored_disk import DATA, StoredBatch, StoredDisk
+
+SEGMENT_BYTES = 1500
+FRAME_BYTES_MAX = 1000
+"""The maximum size of a frame in bytes. It is small, so that a lagging node needs several."""
+WALL_CLOCK_MS = 1_800_000_000_000
+
+
+class StoredNode(Node):
+    """A node with a data directory on a disk that may fail.
+
+    Attributes:
+        marked: The head of the log at the last update of the durable mark.
+        reads: The reads of the running process.
+    """
+
+    disk: StoredDisk
+    reads: LogReads
+
+    def __init__(self, name: str, *, named: tuple[str, ...], random: Random) -> None:
+        super().__init__(name, bool(named), named, StoredDisk(SimFilesystem(random)))
+        self.directory: DataDirectory | None = None
+        self.marked = GENESIS
+        self._random = random
+        self._disk_count = 0
+        self._verifiers: dict[int, BatchVerifier] = {}
+        self._unreported: DiskStep | None = None
+
+    def new_core(self, uniform, *, takes_over: bool) -> Raft:
+        self.directory = open_directory(
+            self.disk.files,
+            DATA,
+            role=Role.MASTER if self.begins else Role.SECONDARY,
+            take_over=takes_over,
+            has_failover=True,
+            new_id=lambda: NodeId(f"{self.name}{self._disk_count}"),
+            segment_bytes_max=SEGMENT_BYTES,
+        )
+        self._disk_jobs = DiskJobs(
+            self.directory, wall_ms=lambda: WALL_CLOCK_MS, random_bytes=self._random.randbytes
+        )
+        self.reads = LogReads(self.directory.log)
+        self.disk.lost_end = False
+        config = RaftConfig(
+            incarnation=Incarnation(str(self.runs)),
+            new_log_id=LogId(f"log-{self.name}-{self.runs}"),
+            takes_over=takes_over,
+            url=self.name,
+            is_initial_leader=self.begins,
+            seed_urls=self.named,
+            timeouts=self.timeouts,
+        )
+        return Raft(config, stored_state(self.directory), now=Tick(0), uniform=uniform)
+
+    def end(self) -> None:
+        super().end()
+        self.directory = self._unreported = None
+        self._verifiers.clear()
+        self.disk.files.end_process()
+
+    def step(self, event: events.Event) -> None:
+        if isinstance(event, events.Received) and isinstance(event.message, Batches):
+            verifier = self._verifiers.setdefault(event.link, BatchVerifier())
+            try:
+                verifier.verify_now(event.message, log_id=self.directory.log.log_id)
+            except (BadBatch, FormatError) as error:
+                event = events.InvalidFrameReceived(event.link, str(error))
+        super().step(event)
+
+    def _do(self, effect: effects.Effect) -> None:
+        if isinstance(effect, effects.Persist | effects.CheckDuplicateKeys):
+            as_json = tuple(b'"%b"' % message for message in effect.messages)
+            effect = structs.replace(effect, messages=as_json)
+        elif isinstance(effect, effects.SendBatches | effects.AnswerFetch):
+            effect = structs.replace(effect, size_max=min(effect.size_max, FRAME_BYTES_MAX))
+        if isinstance(effect, effects.StoreCommitId):
+            self.directory.log.store_commit_mark(effect.committed_id)
+        elif isinstance(effect, DiskEffect):
+            if self._disk_jobs.admit(effect):
+                self.jobs.append(effect)
+        elif isinstance(effect, ReadEffect):
+            self.read_jobs.append(effect)
+        else:
+            super()._do(effect)
+
+    def advance_disk_job(self) -> DiskStep | None:
+        """Perform half of the first disk job, and return the step to report now, if any.
+
+        The halves of a batch are its write and its sync. Other jobs run in their first half and are
+        reported in the second, so that the process can die in between.
+        """
+        step, self._unreported = self._unreported, None
+        if step is None:
+            job = self.jobs[0]
+            step = self._disk_jobs.run(job)
+            if not isinstance(job, SyncLog) and not isinstance(step.next_job, SyncLog):
+                self._unreported, self.is_half_done = step, True
+                return None
+        self.jobs.popleft()
+        if step.next_job is not None:
+            self.jobs.appendleft(step.next_job)
+        self.is_half_done = isinstance(step.next_job, SyncLog)
+        return step
+
+    def note_durable(self) -> None:
+        """Update the durable mark, as a real node does about once a second."""
+        if self.directory is not None and not self.is_half_done:
+            self._disk_jobs.run(StoreDurableMark())
+            self.marked = self.directory.log.durable
+
+    def scrub(self) -> None:
+        """Verify every segment, as the scrubber does in the course of a day."""
+        for _ in self.disk.files.cached_files(SEGMENTS):
+            self.directory.log.scrub_next()
+
+    # --- faults -----------------------------------------------------------------------------
+
+    def lose_power(self, rng: Random | None = None) -> None:
+        self.disk.files.lose_power()
+
+    def wipe(self) -> None:
+        self._disk_count += 1
+        self.marked = GENESIS
+        self.disk.files.replace(Directory())
+
+    def lose_end(self, batches: int) -> bool:
+        """Truncate a file below the durable mark, because a loss above it is undetectable."""
+        if (batch := self._marked_batch(batches)) is None:
+            return False
+        self.disk.files.lose_end(SEGMENTS, batch.file, batch.offset + 1)
+        self.disk.lost_end = True
+        return True
+
+    def corrupt(self, batches: int) -> bool:
+        """Flip a bit in one of the last batches, but not in the very last one."""
+        if (batch := self._marked_batch(batches + 1)) is None:
+            return False
+        self.disk.corrupt(batch, self._random)
+        return True
+
+    def _marked_batch(self, batches: int) -> StoredBatch | None:
+        """Return the nth batch back from the durable mark, or None if the log is too short."""
+        durable = self.disk.durable
+        heads = [batch.head for batch in durable]
+        count = heads.index(self.marked) + 1 if self.marked in heads else 0
+        return durable[count - batches] if count > batches else None
