@@ -16,6 +16,7 @@ from replog.core.effects import (
     StoreEpoch,
     StoreLogId,
     StoreMemberUrls,
+    StoreTailLoss,
     TruncateLog,
 )
 from replog.core.events import (
@@ -354,6 +355,12 @@ class Handshake:
             state.uses_elections and state.epoch - state.durable_head.epoch < TAKE_OVER_EPOCH_STEP
         )
         is_trimmed = state.durable_head.last_id < request.log_start_id
+        if request.log_start_id and state.repair.damage and not is_trimmed and state.uses_elections:
+            # Safety: the damage hid the rest of this log from the comparison, so it may have
+            # entries that counted for a commit. Without them, this node could elect a leader that
+            # lacks them.
+            state.has_lost_tail, is_uncommitted = True, False
+            out.append(StoreTailLoss(is_resolved=False))
         self._truncate(to, out, is_trimmed=is_trimmed, is_uncommitted=is_uncommitted)
 
     def maybe_truncate_unrepairable_range(

@@ -310,6 +310,11 @@ class Replicator:
             # ahead, because it may have the batches that repair the range.
             peer.state = LinkState.AHEAD
             return
+        if state.retention.can_trim_damage(common_head, report):
+            # The heartbeat that follows names the log start. The follower deletes its damaged
+            # segments, and then reports the rest of its log, which can be compared.
+            self._start_stream(peer, report.head, out)
+            return
         if state.retention.must_resync_follower(common_head, report):
             first_id = state.retention.appended_log_start_id
             peer.state = LinkState.TRUNCATING
