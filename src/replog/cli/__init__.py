@@ -12,6 +12,7 @@ consumer_table   the table of consumers
 wait_notices     explains which nodes a waiting append still needs
 appending        the parts of `replog append`
 diagnostics      the checks behind `replog doctor`
+metrics_port     the Prometheus endpoint of the mirror and the outbox relay
 webhook          delivers entries as Standard Webhooks
 single_write     sends each webhook request with one write
 directory_check  the offline check of data directories behind `replog verify`
