@@ -100,3 +100,17 @@ groups:
           severity: critical
         annotations:
           summary: "The notary {{ $labels.instance }} is down or cannot read the log, so new entries are not being signed"
+
+      # The job is `outbox`. The range covers a relay that is down, or that exits again and again.
+      - alert: ReplogOutboxStuck
+        expr: >-
+          (
+            up{job="outbox"}
+            unless time() - max_over_time(replog_outbox_last_poll_timestamp_seconds[5m]) < 120
+          )
+          or replog_outbox_oldest_row_age_seconds > 300
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The outbox relay {{ $labels.instance }} is down, blocked or far behind"

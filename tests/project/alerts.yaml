@@ -247,3 +247,41 @@ tests:
             exp_annotations: {summary: "The notary alone is down or cannot read the log, so new entries are not being signed"}
           - exp_labels: {job: notary, instance: down, severity: critical}
             exp_annotations: {summary: "The notary down is down or cannot read the log, so new entries are not being signed"}
+
+  - name: relays that are well, restarted once, blocked, behind, and exiting again and again
+    interval: 1m
+    input_series:
+      - series: up{job="outbox", instance="well"}
+        values: 1x10
+      - series: replog_outbox_last_poll_timestamp_seconds{job="outbox", instance="well"}
+        values: 0+60x10
+      - series: replog_outbox_oldest_row_age_seconds{job="outbox", instance="well"}
+        values: 1x10
+      - series: up{job="outbox", instance="restarted"}
+        values: 1 1 0 1x7
+      - series: replog_outbox_last_poll_timestamp_seconds{job="outbox", instance="restarted"}
+        values: 0 60 stale 0 240+60x6
+      - series: up{job="outbox", instance="blocked"}
+        values: 1x10
+      - series: replog_outbox_last_poll_timestamp_seconds{job="outbox", instance="blocked"}
+        values: 0 60x9
+      - series: up{job="outbox", instance="behind"}
+        values: 1x10
+      - series: replog_outbox_last_poll_timestamp_seconds{job="outbox", instance="behind"}
+        values: 0+60x10
+      - series: replog_outbox_oldest_row_age_seconds{job="outbox", instance="behind"}
+        values: 301x10
+      - series: up{job="outbox", instance="exiting"}
+        values: 0 1 0 0 1 0 0 1 0
+      - series: replog_outbox_last_poll_timestamp_seconds{job="outbox", instance="exiting"}
+        values: _ 0 stale _ 0 stale _ 0 stale
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: ReplogOutboxStuck
+        exp_alerts:
+          - exp_labels: {job: outbox, instance: blocked, severity: warning}
+            exp_annotations: {summary: "The outbox relay blocked is down, blocked or far behind"}
+          - exp_labels: {job: outbox, instance: behind, severity: warning}
+            exp_annotations: {summary: "The outbox relay behind is down, blocked or far behind"}
+          - exp_labels: {job: outbox, instance: exiting, severity: warning}
+            exp_annotations: {summary: "The outbox relay exiting is down, blocked or far behind"}

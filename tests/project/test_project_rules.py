@@ -113,6 +113,7 @@ MAY_READ_WALL_CLOCK = {
     "replog.notary.proofs": "the last hour for which a checkpoint may exist",
     "replog.notary.verify": "reads no clock: it only formats the time of a signature",
     "replog.observability": "the timestamps of log lines",
+    "replog.outbox.monitor": "the metric `last_poll_timestamp_seconds`",
     "replog.lesson.cluster_control": "the time of an action on a node, to match the nodes' logs",
     "replog.cli.commands.top": "the time in the header of the screen",
 }
