@@ -7,8 +7,7 @@ import re
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 """The prefix that Windows programs write before UTF-8 text. It is not part of the text."""
 
-_UTF_16_LATIN_TEXT = re.compile(rb"\0(?:[^\0]\0){3}|(?<=\r)\0\n\0|\0\r\0(?=\n)")
-"""Matches four Latin characters or a CRLF encoded as UTF-16, starting at a zero byte."""
+_NONZERO_TO_ONE = b"\0" + b"\1" * 255
 
 
 def detect_wide_encoding(data: bytes) -> str | None:
@@ -21,10 +20,16 @@ def detect_wide_encoding(data: bytes) -> str | None:
         return "UTF-32"
     if data.startswith((b"\xff\xfe", b"\xfe\xff")):
         return "UTF-16"
-    match = _UTF_16_LATIN_TEXT.search(data) if b"\0" in data else None
-    if match is None:
+    if b"\0" not in data:
         return None
-    return "UTF-16LE" if match.start() % 2 else "UTF-16BE"
+    # A regular expression would hold the GIL for a second on 16 MiB of zeros.
+    latin = data.translate(_NONZERO_TO_ONE).find(b"\0\1\0\1\0\1\0")
+    crlf_le, crlf_be = data.find(b"\r\0\n\0"), data.find(b"\0\r\0\n")
+    matches = (latin, 0), (crlf_le, 1), (crlf_be, 0)
+    zero_offsets = [start + first_zero for start, first_zero in matches if start >= 0]
+    if not zero_offsets:
+        return None
+    return "UTF-16LE" if min(zero_offsets) % 2 else "UTF-16BE"
 
 
 def mask_url_credentials(text: str) -> str:

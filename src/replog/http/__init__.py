@@ -12,6 +12,8 @@ limits          admission limits and deadlines (backpressure)
 body            receives a request body
 media_types     the format that a request declares for its body
 json_body       the rules of strict JSON
+json_pieces     reads large JSON values in pieces
+parser_thread   parses large bodies without silencing the event loop
 append_request  a validated append
 responses       sends responses
 problems        error responses (RFC 9457)

@@ -27,7 +27,7 @@ LONE_SURROGATE_MESSAGE = (
     "not a character"
 )
 
-_UNQUOTED_KEY = re.compile(r"[ \t\r\n]*\{[ \t\r\n]*\w")
+_UNQUOTED_KEY = re.compile(r"[ \t\r\n]*+\{[ \t\r\n]*+\w")
 
 powershell_hint = "Windows PowerShell sends UTF-8 with -ContentType '{}; charset=utf-8'".format
 """Formats the error hint that tells PowerShell users how to send a given media type."""

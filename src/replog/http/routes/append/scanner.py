@@ -1,6 +1,6 @@
 """Read the fields of a JSON object one at a time, with the message as compact JSON text.
 
-PURE. Building Python objects from `{},{},…` takes 25 times the memory of the text, so a body is
+Building Python objects from `{},{},…` takes 25 times the memory of the text, so a body is
 never decoded as a whole.
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Collection
-from itertools import accumulate
 
 import msgspec
 
@@ -22,17 +21,13 @@ from replog.http.json_body import (
     duplicate_key_error,
     refuse_constant,
 )
+from replog.http.json_pieces import PIECE_BYTES, compact, is_nested_deeper, split_into_pieces
+from replog.http.parser_thread import checkpoint
 
 _WHITESPACE = re.compile(r"[ \t\r\n]*")
 
 _INITIAL_SCAN_WINDOW_CHARS = 4096
 _JSON_TOKEN_CHARS_MAX = len(r"\ud83d\ude00") + 1
-
-_JSON_STRING = re.compile(rb'"[^"]*"')
-_BRACKET_TO_DEPTH_CHANGE = bytes.maketrans(
-    b"[{]}", b"\x01\x01\xff\xff"
-)  # +1 and -1 as signed bytes
-_NON_STRUCTURAL_BYTES = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 
 _JSON_SYNTAX_VALIDATOR = json.JSONDecoder(
     object_pairs_hook=len, parse_constant=refuse_constant, parse_int=len, parse_float=len
@@ -61,6 +56,7 @@ def scan_fields(
     if text.startswith("}", position):
         return fields, position + 1
     while True:
+        checkpoint()
         if not text.startswith('"', position):
             raise json.JSONDecodeError(
                 "Expecting property name enclosed in double quotes", text, position
@@ -96,11 +92,12 @@ def _scan_message(text: str, start: int, bytes_max: int) -> tuple[str, int]:
     """
     size = _INITIAL_SCAN_WINDOW_CHARS
     while True:
+        checkpoint()
         window = text[start : start + size]
         # An error near the end of the window may only mean that the window cut a token in two.
         trusted_end = len(window) if start + size >= len(text) else size - _JSON_TOKEN_CHARS_MAX
         try:
-            end = _JSON_SYNTAX_VALIDATOR.raw_decode(window)[1]
+            end = _end_of_value(window)
         except RecursionError as error:
             raise StrictJsonError(TOO_DEEP_MESSAGE) from error
         except json.JSONDecodeError as error:
@@ -122,6 +119,26 @@ def _scan_message(text: str, start: int, bytes_max: int) -> tuple[str, int]:
         raise StrictJsonError(LONE_SURROGATE_MESSAGE) from error
 
 
+def _end_of_value(text: str) -> int:
+    """Check the syntax of the JSON value that `text` starts with, and return where it ends.
+
+    Raises:
+        json.JSONDecodeError, StrictJsonError, RecursionError.
+    """
+    if len(text) <= PIECE_BYTES:
+        return _JSON_SYNTAX_VALIDATOR.raw_decode(text)[1]
+    for piece in split_into_pieces(text.encode("ascii", "replace")):  # one byte per character
+        value = piece.prefix.decode() + text[piece.start : piece.end] + piece.suffix.decode()
+        shift = piece.start - len(piece.prefix)
+        try:
+            end = shift + _JSON_SYNTAX_VALIDATOR.raw_decode(value)[1]
+        except json.JSONDecodeError as error:
+            raise json.JSONDecodeError(error.msg, text, shift + error.pos) from error
+        if end <= piece.end:
+            return end
+    raise AssertionError("the last piece has no suffix, so the value cannot end after it")
+
+
 def compact_text(value: bytes) -> str:
     """Return a JSON value without the white space between its tokens.
 
@@ -129,23 +146,10 @@ def compact_text(value: bytes) -> str:
         StrictJsonError: it is nested too deeply.
         msgspec.DecodeError, UnicodeDecodeError, RecursionError: it is not valid.
     """
-    compact = msgspec.json.format(value, indent=-1)
-    if len(compact) > 2 * DEPTH_MAX and _is_too_deep(compact):
+    text = compact(value)
+    if len(text) > 2 * DEPTH_MAX and is_nested_deeper(text, DEPTH_MAX):
         raise StrictJsonError(TOO_DEEP_MESSAGE)
-    return compact.decode()
-
-
-def _is_too_deep(value: bytes) -> bool:
-    """Return whether valid JSON nests deeper than `DEPTH_MAX`, using fast byte operations."""
-    if b"\\" in value:
-        value = value.replace(b"\\\\", b"").replace(b'\\"', b"")
-    steps = value.translate(_BRACKET_TO_DEPTH_CHANGE, _NON_STRUCTURAL_BYTES)
-    if steps.count(b"\x01") <= DEPTH_MAX:
-        return False
-    steps = _JSON_STRING.sub(b"", steps.replace(b'""', b""))
-    # Removing the innermost bracket pairs first leaves far fewer brackets to count.
-    inner = steps.replace(b"\x01\xff", b"")
-    return 1 + max(accumulate(memoryview(inner).cast("b"), initial=0)) > DEPTH_MAX
+    return text.decode()
 
 
 def scan_scalar(text: str, start: int) -> tuple[object, int]:
@@ -163,4 +167,6 @@ def scan_scalar(text: str, start: int) -> tuple[object, int]:
 def skip_whitespace(text: str, start: int) -> int:
     spaces = _WHITESPACE.match(text, start)
     assert spaces is not None, "the pattern also matches the empty string"
-    return spaces.end()
+    if (end := spaces.end()) - start > PIECE_BYTES:
+        checkpoint()
+    return end

@@ -19,7 +19,9 @@ from typing import Final, Protocol, Self, TypeVar
 import msgspec
 from msgspec.json import encode
 
-from replog.http.routes.ingest.json_text import array_elements, compact, escape_invalid_utf8
+from replog.http.json_pieces import compact
+from replog.http.parser_thread import checkpoint
+from replog.http.routes.ingest.json_text import array_elements, escape_invalid_utf8
 
 T = TypeVar("T")
 
@@ -30,6 +32,7 @@ _NESTED_COPY_BYTES_MAX: Final = 32 * 1024 * 1024
 """The limit on a value's size times its depth, because each level of nesting copies the value."""
 
 _TEXT_CHUNK_CHARS: Final = 256 * 1024
+_PROTOBUF_BYTES_PER_CHECKPOINT: Final = 128
 
 _FIELD_NUMBERS: Final = {
     "resourceLogs": 1, "resource": 1, "scopeLogs": 2, "scope": 1, "name": 1, "logRecords": 2,
@@ -73,8 +76,11 @@ class _ProtobufMessage:
         }
 
     def _fields(self) -> Iterator[tuple[int, memoryview]]:
-        data, offset = self._data, 0
+        data, offset, next_checkpoint = self._data, 0, _PROTOBUF_BYTES_PER_CHECKPOINT
         while offset < len(data):
+            if offset >= next_checkpoint:
+                checkpoint()
+                next_checkpoint = offset + _PROTOBUF_BYTES_PER_CHECKPOINT
             tag, start = _read_varint(data, offset)
             wire_type = tag & 7
             if tag >> 3 == 0 or wire_type not in (_VARINT, _FIXED64, _BYTES, _FIXED32):
@@ -187,6 +193,7 @@ class _JsonMessage:
     """An OTLP message in JSON, where numbers may be strings and binary fields are already text."""
 
     def __init__(self, data: bytes | msgspec.Raw) -> None:
+        checkpoint()
         self._fields = _decode_fields(data)
         self.size = len(data)
         if _misspelled_values(self._fields) != _NO_MISSPELLED_VALUES:

@@ -6,14 +6,13 @@ a 4xx and retry after a 503, so every failure that a retry may cure is a 503.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import re
 from collections import deque
 from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Annotated, Final, Literal
 from urllib.parse import unquote
 
@@ -37,6 +36,7 @@ from replog.http.auth import Access, missing_role_error
 from replog.http.body import read_body
 from replog.http.forwarding import can_forward, problem_name
 from replog.http.limits import ENTRY_LOG_OVERHEAD_BYTES, Limits
+from replog.http.parser_thread import SMALL_BYTES_MAX, ParserThread
 from replog.http.problems import PROBLEMS, HttpError, ProblemDetails, ProblemType, http_error
 from replog.http.responses import (
     INGEST_PATH,
@@ -67,15 +67,9 @@ APPEND_TIMEOUT_S: Final = 8.0
 """The timeout of each append. It is below the 10 s after which OTLP exporters and GitHub give up.
 """
 
-INLINE_PARSE_BYTES_MAX: Final = 32 * 1024
-"""JSON and text bodies up to this size are first tried on the event loop instead of in a thread.
-
-Parsing a small body costs about as much as handing it to a thread.
-"""
-
 INLINE_PARSE_SEPARATORS_MAX: Final = 1000
-"""A body with more commas and newlines goes to the thread: each may begin a record, which takes
-1 to 5 microseconds to parse.
+"""Even a small body goes to the thread if it has more commas and newlines: each may begin a
+record, which takes 1 to 5 microseconds to parse.
 """
 
 _FIELD_NAME_PATTERN = r'[^"\\\x00-\x1f]+'
@@ -178,10 +172,8 @@ class IngestRoute:
         self._appends = appends
         self._limits = limits
         self._access = access
-        self._inline_bytes_max = min(INLINE_PARSE_BYTES_MAX, limits.batch_body_bytes_max)
-        # Only one body is parsed at a time. A running parser uses memory that the body budget does
-        # not count yet, and competes with the event loop for the GIL.
-        self._parser_executor = ThreadPoolExecutor(1, thread_name_prefix="replog-ingest")
+        self._inline_bytes_max = min(SMALL_BYTES_MAX, limits.batch_body_bytes_max)
+        self._parser = ParserThread("replog-ingest")
         self.truncated_records = 0
 
     def routes(self) -> list[Route]:
@@ -248,19 +240,18 @@ class IngestRoute:
     async def _read_batches(self, receive: Receive, delivery: Delivery) -> deque[IngestBatch]:
         """Read and parse the body. The caller must release each batch from the body budget."""
         budget, size_max = self._appends.body_budget, self._limits.batch_body_bytes_max
-        run = asyncio.get_running_loop().run_in_executor
         body = await read_body(receive, delivery.fields, size_max, budget=budget)
         if delivery.encoding != "identity":
             size = len(body)
             try:
-                body = await run(self._parser_executor, inflate, body, delivery.encoding, size_max)
+                body = await self._parser.run(partial(inflate, body, delivery.encoding, size_max))
             finally:
                 budget.release(size)
             budget.reserve(len(body))
         try:
             if (batches := self._parse_inline(body, delivery)) is None:
-                batches = await run(
-                    self._parser_executor, parse_batches, body, delivery, self._limits
+                batches = await self._parser.run(
+                    partial(parse_batches, body, delivery, self._limits)
                 )
         finally:
             budget.release(len(body))
