@@ -173,6 +173,23 @@ def read(world: StoredWorld, name: str) -> None:
     world.read(name, timeout=rng.choice((None, 0, 30, 300)), **options)
 
 
+def retry_at_replaced_leader(world: StoredWorld) -> None:
+    """Cut off the leader, append at its successor, and repeat that append at the old leader.
+
+    Random faults rarely leave a replaced leader in office for long enough to be asked.
+    """
+    world.run_until(lambda: world.master is not None)
+    old, world.hang = world.master, 1
+    world.cut(old.name, silently=0.0)
+    world.run(1.0)
+    for text in (b"k-unknown to the old leader", b"k-repeated"):
+        options = {"keys": (text.decode(),), "expect": len(world.truth), "concern": "majority"}
+        world.append((world.master or old).name, text, **options)
+        world.run(0.3)
+    world.append(old.name, text, **options)
+    world.run(0.3)
+
+
 def check_history(
     seed: int,
     kind: type[StoredWorld] = StoredWorld,
@@ -188,6 +205,9 @@ def check_history(
     run_history(world, 150, trims=trims, has_topics=has_topics)
     world.latency, world.disk = 2, 2
     world.check_end()
+    if seed % 3 == 1:
+        retry_at_replaced_leader(world)
+        world.check_end()
     return world
 
 
