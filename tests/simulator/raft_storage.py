@@ -31,7 +31,7 @@ REJECTIONS_MAX = 4
 
 def author_of(text: bytes) -> str | None:
     """Return the author of a message, which is the same for all its retries."""
-    return AUTHORS[sum(text) % len(AUTHORS)]
+    return AUTHORS[sum(text[:20]) % len(AUTHORS)]
 
 
 class StoredWorld(RaftWorld):
@@ -74,6 +74,7 @@ class StoredWorld(RaftWorld):
         if node.name not in self.paused:
             if self.random.random() < 0.1:
                 node.note_durable()
+                node.evict_cache()
             for event in node.reads.jobs.new_damage():
                 self.deliver(node, event)
         super()._tick(node)
@@ -102,8 +103,7 @@ class StoredWorld(RaftWorld):
         if isinstance(effect, effects.SendBatches):
             if (node.name, effect.link) not in self.ends:
                 return
-            is_cached = self.random.random() < 0.5  # These short logs never fill the cache.
-            if is_cached and (recent := node.reads.jobs.read_recent(effect)) is not None:
+            if (recent := node.reads.jobs.read_recent(effect)) is not None:
                 self._finish_read(node, lambda: [recent])
                 return
         finish = partial(self._finish_read, node, node.reads.read(effect))

@@ -29,8 +29,8 @@ from tests.simulator.log_reads import LogReads, ReadEffect
 from tests.simulator.stored_disk import DATA, StoredBatch, StoredDisk
 
 SEGMENT_BYTES = 1500
-FRAME_BYTES_MAX = 1000
-"""The maximum size of a frame in bytes. It is small, so that a lagging node needs several."""
+FRAME_BYTES_MAX = (1000, 100_000, 100_000)
+"""Each process uses one of these limits. With the small one, a lagging node needs many frames."""
 WALL_CLOCK_MS = 1_800_000_000_000
 
 
@@ -68,6 +68,7 @@ class StoredNode(Node):
             self.directory, wall_ms=lambda: WALL_CLOCK_MS, random_bytes=self._random.randbytes
         )
         self.reads = LogReads(self.directory.log)
+        self._frame_bytes_max = self._random.choice(FRAME_BYTES_MAX)
         self.disk.lost_end = False
         config = RaftConfig(
             incarnation=Incarnation(str(self.runs)),
@@ -100,7 +101,7 @@ class StoredNode(Node):
             as_json = tuple(b'"%b"' % message for message in effect.messages)
             effect = structs.replace(effect, messages=as_json)
         elif isinstance(effect, effects.SendBatches | effects.AnswerFetch):
-            effect = structs.replace(effect, size_max=min(effect.size_max, FRAME_BYTES_MAX))
+            effect = structs.replace(effect, size_max=min(effect.size_max, self._frame_bytes_max))
         if isinstance(effect, effects.StoreCommitId):
             self.directory.log.store_commit_mark(effect.committed_id)
         elif isinstance(effect, DiskEffect):
@@ -135,6 +136,11 @@ class StoredNode(Node):
         if self.directory is not None and not self.is_half_done:
             self._disk_jobs.run(StoreDurableMark())
             self.marked = self.directory.log.durable
+
+    def evict_cache(self) -> None:
+        """Empty the cache of recent batches, which these short logs would never fill."""
+        if self.directory is not None:
+            self.directory.log._recent.clear()
 
     def scrub(self) -> None:
         """Verify every segment, as the scrubber does in the course of a day."""

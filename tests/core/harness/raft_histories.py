@@ -5,6 +5,7 @@ from __future__ import annotations
 from replog.core.events import LeaderTransferRequested, MemberChangeRequested
 from replog.core.raft import RaftRole
 from replog.core.types import ticks
+from replog.storage.segments import INDEX_SPACING_BYTES
 from tests.core.harness.raft_scenarios import bootstrap
 from tests.simulator.raft_storage import StoredWorld
 
@@ -109,16 +110,21 @@ def damage_disk(world: StoredWorld, name: str) -> None:
 def corrupt_running_node(world: StoredWorld, name: str, number: int) -> None:
     """Flip a bit in the log of a running node, which a follower that was down may then need."""
     rng = world.random
+    if world.master and rng.random() < 0.6:
+        name = world.master.name
     if not world.may_hurt(name):
         world.scrub(name)
         return
     behind = rng.choice([one for one in world.members() if one != name])
     world.stop(behind, power=False)
-    for part in range(rng.randint(0, 4)):
-        world.append(world.master.name if world.master else name, b"c%d.%d" % (number, part))
-        world.run(0.1)
+    # A read verifies small batches again, but passes on what lies between two index points.
+    padding = b"." * rng.choice((0, INDEX_SPACING_BYTES))
+    for text in (b"c%d.0%b" % (number, padding), b"c%d.1" % number):
+        world.append(world.master.name if world.master else name, text)
+        world.run(0.2)
     world.nodes[name].note_durable()
-    world.corrupt(name, rng.randint(1, 3))
+    world.nodes[name].evict_cache()
+    world.corrupt(name, 1 if padding else rng.randint(1, 4))
     world.start(behind)
     world.run(rng.choice((0.0, 1.0, 5.0)))
 
