@@ -102,6 +102,17 @@ def test_a_long_outage_uses_few_epochs(fault: DiskFault) -> None:
     world.check_end()
 
 
+def test_a_candidate_waits_for_a_voter_whose_disk_is_slow() -> None:
+    for seed in range(4):
+        world = cluster(seed)
+        old, epoch = world.master, highest_epoch(world)
+        world.slow_disk = ticks(2.4)
+        world.disk_faults = {followers(world)[0]: DiskFault.SLOW}
+        world.stop(old.name, power=False)
+        await_successor(world, old, within_s=15.0)
+        assert highest_epoch(world) - epoch <= 2
+
+
 def test_the_epoch_stays_when_a_hung_voter_of_an_older_release_grants_pre_votes() -> None:
     world = cluster(2)
     old, epoch, send = world.master, highest_epoch(world), world.send
