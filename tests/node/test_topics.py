@@ -1,13 +1,16 @@
 """The topic index in a running node, and which requests wait for it."""
 
 import asyncio
+import sqlite3
 import threading
+from contextlib import closing
 
 import pytest
 
 from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
 from replog.node import topics as module
+from replog.node.directory import open_directory
 from replog.node.pending_requests import AppendCommand
 from replog.storage.format import encode_message
 from replog.storage.topic_index import INDEX_FILE_NAME, Topic, TopicIndex, TopicsNotReadyError
@@ -126,3 +129,59 @@ async def test_query_is_complete_when_the_index_is_rebuilt_during_it(nodes, monk
     monkeypatch.setattr(TopicIndex, "advance", spoiled)
     listed = await master.node.topics.list_topics("", after="", count=9)
     assert listed == [Topic("a", 3, EntryId(3))]
+
+
+# --- the same log gives the same answer ---------------------------------------------------
+
+
+async def master_with_old_topics(nodes, monkeypatch):
+    """Start a master whose entries 1 and 2 have the topics "cached" and "uncached"."""
+    monkeypatch.setitem(open_directory.__kwdefaults__, "segment_bytes_max", 1000)
+    master = await nodes.master()
+    await master.ready()
+    assert isinstance(await append(master, "cached", expect=0), Stored)
+    for topic in ("uncached", *["other"] * 8):
+        await append(master, topic)
+    await master.node.topics.wait_until_indexed(EntryId(10))
+    return master
+
+
+@pytest.mark.parametrize("topic", ["cached", "uncached"])
+async def test_topic_whose_entries_were_all_trimmed_is_empty(nodes, monkeypatch, topic):
+    master = await master_with_old_topics(nodes, monkeypatch)
+    first_id = master.node.trim(EntryId(10))
+    await until(lambda: master.node.first_id == first_id, "the log is trimmed")
+
+    assert (await append(master, topic, expect=2)).reason is RefusalReason.TRIMMED
+    assert (await append(master, topic, expect=99)).last_id == 0
+    assert isinstance(await append(master, topic, expect=0), Stored)
+
+
+@pytest.mark.parametrize("topic", ["cached", "uncached"])
+async def test_topic_is_not_empty_because_its_segment_is_missing(nodes, monkeypatch, topic):
+    master = await master_with_old_topics(nodes, monkeypatch)
+    (master.directory / "segments" / min(master.segments())).unlink()
+    master.node._executor.scrub()
+    await until(lambda: master.node._core.state.repair.missing_range, "the loss is noticed")
+
+    refused = await append(master, topic, expect=0)
+    assert refused.reason is RefusalReason.NOT_READY
+    assert f"replog trim --to {master.node.first_id}" in refused.detail
+
+    master.node.trim(master.node.first_id)
+    await until(lambda: master.node._core.state.retention.first_id, "the trim is committed")
+    assert isinstance(await append(master, topic, expect=0), Stored)
+
+
+async def test_condition_is_decided_from_the_log_if_the_index_is_corrupt(
+    nodes, monkeypatch, caplog
+):
+    master = await master_with_old_topics(nodes, monkeypatch)
+    monkeypatch.setattr(module, "INDEX_WAIT_TIMEOUT_S", DEADLINE_S)
+    with closing(sqlite3.connect(master.directory / INDEX_FILE_NAME)) as database:
+        database.executescript("DELETE FROM topics")
+
+    refused = await append(master, "uncached", expect=0)
+
+    assert (refused.reason, refused.last_id) == (RefusalReason.PRECONDITION_FAILED, 2)
+    assert "is corrupt, and is being rebuilt" in caplog.text

@@ -5,6 +5,7 @@ Some segments are filled first, so that each node has an index on disk.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import threading
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ from random import Random
 import httpx2
 import pytest
 
+from replog import AsyncClient, Client
 from replog.storage.topic_index import INDEX_FILE_NAME
 from tests.support.cluster import MASTER, ProcessCluster, call, wait_live
 from tests.support.patched import patch
@@ -157,3 +159,25 @@ def test_topic_condition_from_before_a_trim_is_refused(failover_cluster: Process
     assert 0 < count < 40
     body = call("GET", f"{url}/topics?prefix=bulk-0").json()
     assert [(one["topic"], one["count"]) for one in body] == [("bulk-0", count)]
+
+
+def test_read_then_append_succeeds_in_both_clients_after_a_topic_is_trimmed(
+    failover_cluster: ProcessCluster,
+) -> None:
+    async def read_then_append(topic: str) -> None:
+        async with AsyncClient(failover_cluster.urls) as client:
+            assert [entry async for entry in client.read(topic=topic, level="master")] == []
+            await client.append("placed again", topic=topic, expect=0)
+
+    with Client(failover_cluster.urls) as client:
+        for topic in ("sync", "async"):
+            trimmed_id = client.append("placed", topic=topic, expect=0).id
+        for _ in range(3):
+            last_id = client.append("x" * 100_000, w="all").id
+        url = failover_cluster.url(failover_cluster.current_master())
+        assert call("POST", f"{url}/trim", body=f'{{"to":{last_id}}}').json()["first"] > trimmed_id
+        wait_until(lambda: not [*client.read(topic="sync", level="master")], "the topic is empty")
+        client.append("placed again", topic="sync", expect=0)
+    for url in failover_cluster.urls:
+        wait_until(lambda url=url: call("GET", f"{url}/logs/{trimmed_id}").status_code == 410, url)
+    asyncio.run(read_then_append("async"))
