@@ -7,8 +7,10 @@ from msgspec.structs import replace
 
 from replog.core.append.request import Append
 from replog.core.effects import RefusalReason, Refused, Stored
+from replog.core.events import LeaderTransferRequested
 from replog.core.topics import TopicLastIdCache
 from tests.core.harness.raft_histories import check_history
+from tests.core.harness.raft_scenarios import bootstrap
 from tests.simulator import actions
 from tests.simulator.history import run
 from tests.simulator.keyed_appends import draw_write_options
@@ -153,3 +155,42 @@ def test_failover_histories_find_a_planted_bug_in_conditions(bug, monkeypatch):
     monkeypatch.setattr(*bug)
     with pytest.raises(Violation, match="P6"):
         run_with_failover()
+
+
+def read_then_append(world, topic, number):
+    """Expect a topic's last retained id. With no other writer, a few attempts must be enough."""
+    for attempt in range(4):
+        world.run_until(lambda: world.master is not None)
+        master, text = world.master, b"%d.%d" % (number, attempt)
+        ids = [at for at, name in world.topics.items() if name == topic]
+        expect = max((at for at in ids if at > master.disk.trimmed_id), default=0)
+        world.append(master.name, text, topics=(topic,), expect=expect)
+        world.run(0.5)
+        if text in world.id_by_message:
+            return
+    raise_violation("P6", f"an append to {topic} never succeeds: {world.outcomes[text]}")
+
+
+def run_with_trims(seed):
+    """Read and append, while trims and changes of master change what is cached."""
+    world = bootstrap(StoredWorld(seed))
+    for number in range(30):
+        read_then_append(world, world.random.choice(TOPICS), number)
+        if world.random.random() < 0.3:
+            world.trim(world.master, len(world.truth))
+        elif world.random.random() < 0.1:
+            world.deliver(world.master, LeaderTransferRequested())
+        world.run(0.3)
+    world.check_end()
+    return world
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_read_then_append_succeeds_across_trims_and_failovers(seed):
+    assert run_with_trims(seed).trimmed_id > 0
+
+
+def test_histories_find_a_cache_that_keeps_trimmed_entries(monkeypatch):
+    monkeypatch.setattr(TopicLastIdCache, "record_trim", lambda *_: None)
+    with pytest.raises(Violation, match="never succeeds"):
+        list(map(run_with_trims, SEEDS))
