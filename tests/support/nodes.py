@@ -10,7 +10,7 @@ import contextlib
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Self
+from typing import Literal, Self
 
 from replog.config import Settings
 from replog.core.effects import AppendOutcome, AppendPending, Stored
@@ -123,6 +123,7 @@ class Nodes:
     def __init__(self, root: Path) -> None:
         self._root = root
         self._ports: dict[str, int] = {}
+        self.failover: Literal["off", "new"] = "off"
         self.keep_age: float | None = None
         self.keep_entries: int | None = None
         self.running: dict[str, RunningNode] = {}
@@ -206,7 +207,7 @@ class Nodes:
             advertise_url=self.url(name),
             peer_url=self.url(name),
             quorum="majority" if quorum else "none",
-            failover="off",
+            failover=self.failover,
             election_timeout=1.6,
             take_over=take_over,
             accept_loss=accept_loss,

@@ -26,6 +26,7 @@ from replog.storage.node_state import (
     store_node_state,
 )
 from replog.storage.recovery import are_marks_lost
+from replog.storage.retention_reports import RetentionReportsFile
 
 LOCK_NAME: Final = "lock"
 STATE_NAME: Final = "node.json"
@@ -66,6 +67,7 @@ class DataDirectory:
         self.path = path
         self.state = state
         self.log = log
+        self.retention_reports = RetentionReportsFile(filesystem, path)
         self.role = role
         self.passed_flags = passed_flags
         self.already_applied_flags = state.spent
