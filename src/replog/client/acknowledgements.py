@@ -21,7 +21,7 @@ from replog.client.errors import (
 )
 from replog.client.node_pool import id_scope
 from replog.client.results import Acks
-from replog.client.retry import Retrier, may_have_forgotten_key
+from replog.client.retry import Retrier
 from replog.client.wire import (
     RESPONSE_TIMEOUT_S,
     AppendParameters,
@@ -123,9 +123,9 @@ async def _verify_at_older_node(retrier: Retrier, url: str, append: AppendRecord
         node = await retrier.fetch_status(url)
         if node is not None and id_scope(node) == append.id_scope:
             return
-    is_absent = isinstance(error, PreconditionFailedError) and not may_have_forgotten_key(
-        append.first - 1, error.last_id
-    )
+    is_absent = isinstance(
+        error, PreconditionFailedError
+    ) and not retrier.nodes.may_have_forgotten_key(append.first - 1, error.last_id)
     if found_id is None and not is_absent:
         raise InDoubtError(
             f"the master may have changed since it stored entry {append.last}, and {url} is too "

@@ -72,6 +72,15 @@ def unknown_id_refusal(
     return Refused(RefusalReason.UNKNOWN_ID, detail)
 
 
+def key_expired_refusal(after_id: EntryId) -> Refused:
+    """Return the refusal for a retry whose earlier attempt may be older than the key window."""
+    return Refused(
+        RefusalReason.KEY_EXPIRED,
+        f"an earlier attempt may be stored after entry {after_id}, and the master has forgotten "
+        "some of those entries' idempotency keys; check GET /logs before you append it again",
+    )
+
+
 def key_lookup_refusal(problem: str) -> Refused:
     """Return the refusal for an append whose idempotency key cannot be looked up."""
     if problem:

@@ -135,7 +135,7 @@ def test_each_node_refusal_maps_to_its_problem_type(master, reason):
         response = connection.append(SEED_BODY)
         kind = PROBLEMS[reason.value]
         assert response.status == kind.status
-        assert response.status in (400, 404, 410, 412, 413, 422, 503, 507)
+        assert response.status in (400, 404, 410, 412, 413, 422, 500, 503, 507)
         problem = response.problem()
         assert problem["type"] == f"/problems/{reason.value}"
         assert problem["detail"] == "what happened, and what to do"

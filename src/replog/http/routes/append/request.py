@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
+from replog.core.types import EntryId
 from replog.http.append_request import AppendRequest
 from replog.http.limits import Limits
 from replog.http.media_types import BodyKind
@@ -14,7 +17,7 @@ from replog.http.routes.append.decoding import (
     decode_batch,
     decode_single,
 )
-from replog.http.routes.append.options import parse_options
+from replog.http.routes.append.options import RETRY_AFTER_ID_HEADER, parse_options
 from replog.http.routes.append.validation import validate_batch, validate_single
 
 
@@ -35,6 +38,21 @@ def parse_append(
             bad-write-concern or too-large. If one entry of a batch is invalid, `line` identifies
             it.
     """
+    request = _decode_and_validate(body, kind, query, headers, limits)
+    if headers and (after_id := RETRY_AFTER_ID_HEADER.parse_header(headers)) is not None:
+        if not request.keys:
+            raise RETRY_AFTER_ID_HEADER.invalid_error("requires an idempotency key.")
+        return replace(request, retry_after_id=EntryId(after_id))
+    return request
+
+
+def _decode_and_validate(
+    body: bytes,
+    kind: BodyKind,
+    query: bytes,
+    headers: Iterable[tuple[bytes, bytes]],
+    limits: Limits,
+) -> AppendRequest:
     is_array = kind is BodyKind.JSON and body.lstrip(JSON_WHITESPACE).startswith(b"[")
     if not is_array and kind is not BodyKind.LINES:
         return validate_single(decode_single(body, kind, limits), query, headers, limits)
