@@ -111,7 +111,8 @@ def test_messages_are_sent_once_in_order_and_within_the_limits(
 
 
 @pytest.mark.parametrize(
-    "limits", [(0, 1, 0.0, 1), (10_001, 1, 0.0, 1), (1, 0, 0.0, 1), (1, 1, -0.1, 1), (1, 1, 0.0, 0)]
+    "limits",
+    [(0, 1, 0.0, 1), (100_001, 1, 0.0, 1), (1, 0, 0.0, 1), (1, 1, -0.1, 1), (1, 1, 0.0, 0)],
 )
 def test_limits_that_cannot_work_are_refused(limits):
     with pytest.raises(ValueError, match="must be"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import threading
 import time
@@ -10,7 +11,9 @@ from datetime import datetime
 from pathlib import Path
 
 import httpx2
+import pytest
 
+from replog import AsyncClient, AsyncProducer, Client, Producer
 from replog.core.types import TICK_S
 from tests.support import scenarios
 from tests.support.cluster import (
@@ -22,6 +25,7 @@ from tests.support.cluster import (
     call,
     wait_live,
 )
+from tests.support.commands import running
 from tests.support.waiting import DEADLINE_S, wait_until
 
 
@@ -117,3 +121,29 @@ def test_receipt_waits_for_a_stopped_secondary_to_return(
     from_secondary = call("GET", f"{cluster.url(S1)}/logs/1/acks")
     assert from_secondary.status_code == 421
     assert from_secondary.json()["master"] == cluster.url(MASTER)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("limit", [("--batch-entries-max", "7"), ("--batch-bytes-max", "300")])
+def test_producers_and_the_command_keep_to_the_batch_limits_of_the_node(
+    tmp_path: Path, limit: tuple[str, str]
+) -> None:
+    messages = [f"line {number}" for number in range(50)]
+
+    async def produce(url: str) -> list[int]:
+        async with AsyncClient(url) as client, AsyncProducer(client, linger=60) as producer:
+            tickets = [await producer.append(message) for message in messages]
+            await producer.flush()
+            return [(await ticket).id for ticket in tickets]
+
+    with ProcessCluster(tmp_path, secondaries=0, master_options=limit) as cluster:
+        url = cluster.start_all().master.url
+        with Client(url) as client:
+            with Producer(client, linger=60) as producer:
+                tickets = [producer.append(message) for message in messages]
+            assert [ticket.result().id for ticket in tickets] == list(range(1, 51))
+            assert asyncio.run(produce(url)) == list(range(51, 101))
+            with running("append", "-", "--url", url) as process:
+                stdout, stderr = process.communicate("\n".join(messages), timeout=DEADLINE_S)
+            assert stdout.split() == [str(number) for number in range(101, 151)], stderr
+            assert [entry.message for entry in client.read()] == 3 * messages

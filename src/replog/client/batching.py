@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from itertools import accumulate
 from math import inf
 
 import msgspec
 
 from replog.client.arguments import Json, message_to_text
-from replog.client.errors import ClientError, ClosedError, InDoubtError, NotSentError
+from replog.client.errors import ClientError, ClosedError, InDoubtError, NotSentError, TooLargeError
 from replog.client.results import Appended, AppendedMany
 from replog.client.wire import OutgoingEntry, validate_topic
 
@@ -27,8 +27,10 @@ QUEUED_OVERHEAD_BYTES = 100
 FRAMING_BYTES = len('{"message":}\n')
 """The bytes of JSON that surround each message in the body of a batch."""
 
-BATCH_ENTRIES_MAX = 10_000
+DEFAULT_BATCH_ENTRIES = 10_000
 """The most entries that a node accepts in one batch by default."""
+BATCH_ENTRIES_MAX = 100_000
+"""The highest value of a node's `batch_entries_max`."""
 
 DEFAULT_BATCH_BYTES = 1_000_000
 """The default size limit of a batch. It stays below nginx's default body limit of 1 MiB."""
@@ -48,6 +50,43 @@ def encode_message(message: Json, topic: str | None = None) -> bytes:
     """
     encoded = _encode(message if type(message) is str else message_to_text(message))
     return encoded if topic is None else encoded + _TOPIC_FIELD + _encode(validate_topic(topic))
+
+
+@dataclass(frozen=True, slots=True)
+class BatchSize:
+    """The most entries and body bytes that one request may have."""
+
+    entries_max: int
+    bytes_max: int
+
+    def count_fitting(self, messages: Sequence[bytes]) -> int:
+        """Return how many of the first encoded `messages` fit into a batch; at least one."""
+        messages = messages[: self.entries_max]
+        if _body_bytes(messages) <= self.bytes_max:
+            return len(messages)
+        ends = list(accumulate([len(message) + FRAMING_BYTES for message in messages]))
+        return max(1, bisect_right(ends, self.bytes_max))
+
+    def reduced(self, error: ClientError, messages: Sequence[bytes]) -> BatchSize | None:
+        """Return a size that would split the refused batch, or None if splitting cannot help.
+
+        The refusal names the limit that was exceeded. Unlike a setting that was read earlier, it is
+        right for whichever node is the master now, and a proxy's limit is found by halving.
+        """
+        if not isinstance(error, TooLargeError) or "line" in error.problem.members:
+            return None
+        if len(messages) == 1:
+            return None
+        limit = error.limit
+        if limit is not None and 0 < limit < len(messages):
+            return replace(self, entries_max=limit)
+        size = _body_bytes(messages)
+        # A JSON array is one byte longer than the same entries as lines.
+        return replace(self, bytes_max=limit - 1 if limit and limit <= size else size // 2)
+
+
+def _body_bytes(messages: Sequence[bytes]) -> int:
+    return sum(map(len, messages)) + FRAMING_BYTES * len(messages)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +170,7 @@ class BatchQueue:
         self._released_bytes = 0
         self._wake_at_count: float = inf
         self._wake_at_bytes: float = inf
+        self._size = BatchSize(limits.batch_entries, limits.batch_bytes)
         self._due_at: float | None = None
         self._in_flight: ProducerBatch | None = None
         self._is_resending = False
@@ -223,7 +263,7 @@ class BatchQueue:
         Each threshold is published before the queue is compared with it, so that either this
         method or `add` notices an append that arrives meanwhile.
         """
-        limits = self._limits
+        size = self._size
         while self._flushes and self._flushes[0].outcome is not None:
             self._flushes.popleft()
         self._wake_at_count = 1
@@ -231,14 +271,14 @@ class BatchQueue:
             self._due_at = None
             return inf
         if self._due_at is None:
-            self._due_at = now + limits.linger_s
+            self._due_at = now + self._limits.linger_s
         # The wake-up threshold is measured in `_added_bytes`, which includes memory overhead. The
         # sender may therefore wake before the batch is full, and then sets a new threshold.
-        missing_bytes = limits.batch_bytes - self._body_bytes()
-        self._wake_at_count = limits.batch_entries
+        missing_bytes = size.bytes_max - self._body_bytes()
+        self._wake_at_count = size.entries_max
         self._wake_at_bytes = self._added_bytes + missing_bytes
-        is_full = len(self._appends) >= limits.batch_entries
-        is_full = is_full or self._body_bytes() > limits.batch_bytes
+        is_full = len(self._appends) >= size.entries_max
+        is_full = is_full or self._body_bytes() > size.bytes_max
         if is_full or self._flushes or self.is_closed or self._in_flight is not None:
             return 0.0
         return max(0.0, self._due_at - now)
@@ -256,12 +296,10 @@ class BatchQueue:
         self._wake_at_count = self._wake_at_bytes = inf
         self._is_resending = self._in_flight is not None
         if self._in_flight is None:
-            appends = self._appends[: self._limits.batch_entries]
+            appends = self._appends[: self._size.entries_max]
             messages = [append.message for append in appends]
-            if sum(map(len, messages)) + FRAMING_BYTES * len(messages) > self._limits.batch_bytes:
-                ends = list(accumulate([len(message) + FRAMING_BYTES for message in messages]))
-                count = max(1, bisect_right(ends, self._limits.batch_bytes))
-                del appends[count:], messages[count:]
+            count = self._size.count_fitting(messages)
+            del appends[count:], messages[count:]
             body = b'{"message":' + b'}\n{"message":'.join(messages) + b"}\n"
             message_bytes = len(body) - FRAMING_BYTES * len(messages)
             self._in_flight = ProducerBatch(self._make_key(), appends, body, message_bytes)
@@ -271,10 +309,16 @@ class BatchQueue:
     def complete_batch(self, outcome: AppendedMany | ClientError) -> None:
         """Record the outcome of the batch that `next_batch` returned.
 
-        A failure stops the queue, because later appends must not overtake the batch.
+        A failure stops the queue, because later appends must not overtake the batch. If the batch
+        was only too large, its appends stay queued for smaller ones.
         """
         batch, self._in_flight = self._in_flight, None
         if isinstance(outcome, ClientError):
+            if batch is not None and not self._is_resending:
+                size = self._size.reduced(outcome, [append.message for append in batch.appends])
+                if size is not None:
+                    self._size, self._due_at = size, -inf
+                    return
             if batch is not None and isinstance(outcome, InDoubtError):
                 outcome = batch.in_doubt_error(outcome.reason, outcome.__cause__)
             elif batch is not None and self._is_resending:
