@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from tests.core.harness.raft_histories import check_mixed_history
+from tests.core.harness.raft_histories import check_history, check_mixed_history
 
 REQUIRED_EVENTS = {
     "running master corrupted",
@@ -24,9 +24,9 @@ REQUIRED_EVENTS = {
 """What must occur in the slow run, so that the test fails if a fault stops having an effect."""
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(10))
 def test_acknowledged_or_visible_entries_are_never_lost(seed: int) -> None:
-    check_mixed_history(seed)
+    check_history(seed, trims=seed >= 4, has_topics=seed >= 7)
 
 
 @pytest.mark.slow

@@ -62,11 +62,11 @@ def test_cluster_continues_with_the_longest_log_when_all_logs_lose_their_tails(s
 
 def test_follower_that_missed_a_trim_deletes_its_damage_in_the_trimmed_segments() -> None:
     world = with_entries(bootstrap(StoredWorld(1)))
-    damaged = followers(world)[0]
+    damaged, other = followers(world)
     world.cut(damaged.name, silently=0.0)
     damage_entry(world, damaged, 2)
     world.trim(world.master, 10)
-    world.run_until(lambda: world.master.disk.trimmed_id > 2)
+    world.run_until(lambda: other.disk.trimmed_id > 2)  # No node can supply the entry any more.
     world.check_end()
     assert not world.counts["LogTruncated"], "it keeps the rest of its log"
 
