@@ -31,12 +31,6 @@ NEXT = {
 """The events that are valid in each state. An event is named after the state that it leads to."""
 
 
-def require_whole_log(client: Client, order: str) -> None:
-    """Exit if entries were deleted: a shipped order could look new, or the stock be wrong."""
-    if {node.first_id for node in client.status().nodes} != {1}:
-        raise SystemExit(f"the history of {order} may be incomplete: the log has been trimmed")
-
-
 def record(client: Client, order: str, event: str, product: str | None = None) -> None:
     """Append an event, and reserve one item of `product` with it: both are stored, or neither."""
     while True:
@@ -44,8 +38,9 @@ def record(client: Client, order: str, event: str, product: str | None = None) -
         for entry in client.read(topic=order, level="master"):  # Invalid events are ignored.
             state, last_id = entry.message if entry.message in NEXT[state] else state, entry.id
         changes = [] if product is None else list(client.read(topic=product, level="master"))
-        if state == "new":  # Checked after the reads, because a trim may happen at any time.
-            require_whole_log(client, order)
+        # After a trim, even one during these reads, a shipped order can look new.
+        if state == "new" and {node.first_id for node in client.status().nodes} != {1}:
+            raise SystemExit(f"the history of {order} may be incomplete: the log has been trimmed")
         if event not in NEXT[state]:
             raise SystemExit(f"{order} is {state}, and cannot be {event}")
         new, expect = {order: event}, {order: last_id}
