@@ -319,11 +319,11 @@ def test_read_of_trimmed_entries_raises_instead_of_skipping_them(harness):
 
 def test_acks_and_wait_for_are_sent_to_the_master(harness):
     with harness.client(B) as client:
-        client.append("m1")
+        client.append("m1", key="k")
         assert client.acks(1).is_met
         assert [ack.url for ack in client.wait_for(1, w=3, timeout=5).nodes] == list(URLS)
     request = [one.partition("&wait=")[0] for one in harness.cluster.request_lines()[2:]]
-    assert request == ["GET a/logs/1/acks", "GET a/logs/1/acks?w=3"]
+    assert request == ["GET a/logs/1/acks?key=k", "GET a/logs/1/acks?w=3"]
 
 
 def test_status_includes_nodes_discovered_through_the_master(harness):
