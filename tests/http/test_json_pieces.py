@@ -5,6 +5,7 @@ import random
 from functools import partial
 
 import msgspec
+import pytest
 
 from replog.http import json_pieces
 from replog.http.limits import Limits
@@ -31,6 +32,19 @@ def test_value_that_is_compacted_in_pieces_gives_the_same_result_as_at_once(monk
         assert json_pieces.compact(text) == at_once(text)
         text = corrupt(rng, text)
         assert compact_or_error(json_pieces.compact, text) == compact_or_error(at_once, text), text
+
+
+def test_string_that_is_decoded_in_pieces_is_never_cut_inside_a_character(monkeypatch):
+    monkeypatch.setattr(json_pieces, "_WHOLE_VALUE_BYTES_MAX", 0)
+    rng = random.Random(4)
+    for _ in range(300):
+        monkeypatch.setattr(json_pieces, "PIECE_BYTES", rng.randrange(1, 9))
+        text = "".join(rng.choices('a"\\\n\1é😀', k=rng.randrange(12)))
+        encoded = json.dumps(text, ensure_ascii=rng.random() < 0.5).encode()
+        assert json_pieces.decode_string(encoded) == text
+    for invalid in (b'"a\\ud83daaaaaaaaaaaaaaaaaaaaaaaa"', b"1234"):
+        with pytest.raises(msgspec.DecodeError):
+            json_pieces.decode_string(invalid)
 
 
 def strict_outcome(body):

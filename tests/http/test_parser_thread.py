@@ -72,6 +72,7 @@ PARSERS = {
     "split into nothing": ingest(repeat(b"[", b'{"a":[]},', b"0]"), split="a"),
     "OTLP records": ingest(OTLP % repeat(b"", b"{},", b"{}", 1000), is_otlp=True),
     "OTLP attributes": ingest(OTLP % ATTRIBUTES, is_otlp=True),
+    "OTLP string": ingest(OTLP % repeat(b'{"severityText":"', b"\xff", b'"}'), is_otlp=True),
     "protobuf": ingest(repeat(b"", b"\x0a\0", b"", 6000), PROTOBUF_MEDIA_TYPE, is_otlp=True),
     "gzip members": partial(inflate, repeat(b"", EMPTY_GZIP_MEMBER, b""), "gzip", BODY_BYTES),
 }  # fmt: skip
@@ -115,6 +116,7 @@ def test_work_between_two_checkpoints_is_bounded(name, monkeypatch):
     validator = scanner._JSON_SYNTAX_VALIDATOR
     monkeypatch.setattr(validator, "raw_decode", record_size(validator.raw_decode))
     monkeypatch.setattr(msgspec.json, "format", record_size(msgspec.json.format))
+    monkeypatch.setattr(json_pieces, "_decode_string", record_size(json_pieces._decode_string))
     monkeypatch.setattr(json_pieces, "accumulate", record_size(json_pieces.accumulate))
 
     assert max(calls_between_checkpoints(PARSERS[name])) < CALLS_MAX

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -24,6 +25,9 @@ _CLOSING_BRACKETS = bytes.maketrans(b"[{", b"]}")
 _BRACKET_TO_DEPTH_CHANGE = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 """+1 and -1 as signed bytes."""
 _ERROR_OFFSET = re.compile(r"(?<=\(byte )[0-9]+")
+
+_CHARACTER_BYTES_MAX = len(r"\ud83d\ude00")
+_decode_string = msgspec.json.Decoder(str).decode
 
 
 class Piece(NamedTuple):
@@ -60,6 +64,27 @@ def compact(text: bytes) -> bytes:
     if len(text) <= _WHOLE_VALUE_BYTES_MAX:
         return msgspec.json.format(text, indent=-1)
     return b"".join([_compact_piece(text, piece) for piece in split_into_pieces(text)])
+
+
+def decode_string(text: bytes | msgspec.Raw) -> str:
+    """Return the value of a JSON string. Raises: msgspec.DecodeError, UnicodeDecodeError."""
+    if len(text) <= _WHOLE_VALUE_BYTES_MAX or (view := memoryview(text))[0] != ord('"'):
+        return _decode_string(text)
+    content, parts = view[1:-1], []
+    while content:
+        checkpoint()
+        part, size = _decode_start_of_string(content)
+        parts.append(part)
+        content = content[size:]
+    return "".join(parts)
+
+
+def _decode_start_of_string(content: memoryview) -> tuple[str, int]:
+    """Decode one piece of a string without its quotes. Return the text and the bytes consumed."""
+    for size in range(PIECE_BYTES, PIECE_BYTES + _CHARACTER_BYTES_MAX):
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):  # The cut is inside a character.
+            return _decode_string(b'"%b"' % bytes(content[:size])), size
+    return _decode_string(b'"%b"' % bytes(content)), len(content)  # This reports the error.
 
 
 def is_nested_deeper(value: bytes, depth_max: int) -> bool:
@@ -112,6 +137,7 @@ def _track_open_brackets(brackets: bytearray, masked: bytearray) -> None:
 def _compact_piece(text: bytes, piece: Piece) -> bytes:
     """Compact a piece of `text`. Errors give offsets in `text`."""
     value = b"".join((piece.prefix, memoryview(text)[piece.start : piece.end], piece.suffix))
+    checkpoint()
     try:
         result = msgspec.json.format(value, indent=-1)
     except msgspec.DecodeError as error:

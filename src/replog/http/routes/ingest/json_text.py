@@ -75,9 +75,9 @@ def chunks_of_lines(text: bytes) -> Iterator[bytes]:
     """Yield `text` in chunks of whole lines."""
     start = 0
     while start < len(text):
+        checkpoint()
         end = text.find(b"\n", start + _CHUNK_BYTES) + 1 or len(text)
         yield text[start:end]
-        checkpoint()
         start = end
 
 
@@ -111,6 +111,7 @@ def array_elements(array: bytes) -> Iterator[bytes]:
     """Return the elements of an array that is known to be valid."""
     checkpoint()
     if len(array) <= 2 * _DECODED_ELEMENTS_MAX or array.count(b",") < _DECODED_ELEMENTS_MAX:
+        checkpoint()
         return map(bytes, with_checkpoints(_decode_array(array)))
     elements = array[1:-1]
     return (elements[span] for span in _split_by_brackets(elements, _ELEMENT_START))

@@ -19,7 +19,7 @@ from typing import Final, Protocol, Self, TypeVar
 import msgspec
 from msgspec.json import encode
 
-from replog.http.json_pieces import compact
+from replog.http.json_pieces import compact, decode_string
 from replog.http.parser_thread import checkpoint
 from replog.http.routes.ingest.json_text import array_elements, escape_invalid_utf8
 
@@ -174,7 +174,6 @@ _NO_MISSPELLED_VALUES: Final = (_NULL,) * len(_CORRECT_NAMES)
 _decode_fields = msgspec.json.Decoder(
     msgspec.defstruct("_Fields", [(name, msgspec.Raw, _NULL) for name in _JSON_NAMES], gc=False)
 ).decode
-_decode_text = msgspec.json.Decoder(str).decode
 _decode_integer = msgspec.json.Decoder(int | float | bool | str).decode
 _decode_double = msgspec.json.Decoder(float | str).decode
 
@@ -225,7 +224,7 @@ class _JsonMessage:
         return map(type(self), array_elements(array))
 
     def text(self, name: str) -> str:
-        return self._decode(name, b'""', _decode_text)
+        return self._decode(name, b'""', decode_string)
 
     def integer(self, name: str) -> int:
         return self._decode(name, b"0", _parse_integer)
@@ -264,7 +263,7 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
             scope = scope_logs.submessage("scope").text("name")
             for index, record in enumerate(scope_logs.repeated("logRecords")):
                 unread_lists -= index == 0
-                fields = {
+                fields: dict[str, object] = {
                     "time": _format_time(record.nanoseconds("timeUnixNano")),
                     "observed_time": _format_time(record.nanoseconds("observedTimeUnixNano")),
                     "severity": record.text("severityText"),
@@ -284,9 +283,18 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
                     "scope": scope,
                     "resource": _raw_json_unless_empty(b"{}", resource),
                 }
+                if record.size + len(scope) > _TEXT_CHUNK_CHARS:
+                    fields = {
+                        name: _encode_if_text(value) for name, value in fields.items() if value
+                    }
+                    checkpoint()
                 yield encode({name: value for name, value in fields.items() if value})
     if unread_lists > 0:  # Of a repeated JSON field, the parser keeps only the last value.
         raise ValueError("a field with log records is repeated, or is not inside scopeLogs")
+
+
+def _encode_if_text(value: object) -> object:
+    return msgspec.Raw(_encode_text(value)) if isinstance(value, str) else value
 
 
 def _raw_json_unless_empty(empty: bytes, value: bytes) -> msgspec.Raw | None:
@@ -327,11 +335,13 @@ def _encode_any_value(value: _OtlpMessage, depth: int) -> bytes:
 
 
 def _encode_text(text: str) -> bytes:
-    """Encode a JSON string. Other threads can take the GIL between the chunks of a long one."""
+    """Encode a JSON string, in chunks if it is long."""
     if len(text) <= _TEXT_CHUNK_CHARS:
         return encode(text)
-    starts = range(0, len(text), _TEXT_CHUNK_CHARS)
-    chunks = [encode(text[start : start + _TEXT_CHUNK_CHARS])[1:-1] for start in starts]
+    chunks = []
+    for start in range(0, len(text), _TEXT_CHUNK_CHARS):
+        chunks.append(encode(text[start : start + _TEXT_CHUNK_CHARS])[1:-1])
+        checkpoint()
     return b"".join([b'"', *chunks, b'"'])
 
 
