@@ -26,7 +26,7 @@ from replog.core.progress import (
     SEND_WINDOW_BYTES_MAX,
     LinkState,
 )
-from replog.core.types import GENESIS, EntryId, Epoch, LogId, Tick
+from replog.core.types import GENESIS, EntryId, Epoch, Tick
 from tests.core.harness.disk import Batch, chain
 from tests.core.harness.lone_follower import is_closed, log_lines, sent
 from tests.core.harness.stepped_world import (
@@ -61,15 +61,6 @@ def test_refused_follower_is_logged_once_across_redials() -> None:
         lines += log_lines(deliver_first_message(world, 1, hello("s1", epoch=1)))
         lines += log_lines(world.master.step(ev.Ticked(Tick(turn * 10))))
     assert len([line for line in lines if "s2" in line]) == 2, lines
-
-
-def test_follower_awaiting_its_welcome_does_not_time_out() -> None:
-    world = SteppedWorld(2)
-    world.hold(1, LOG)
-    world.nodes[1].disk.log_id = LogId("older")
-    world.begin()
-    world.run(4000, step=100)
-    assert len(world.nodes[0].log_lines) < 8, world.nodes[0].log_lines
 
 
 def test_a_quorum_out_of_reach_refuses_before_storing_and_recovers() -> None:

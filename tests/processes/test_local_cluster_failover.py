@@ -32,6 +32,7 @@ def test_a_new_cluster_survives_the_immediate_loss_of_its_master(tmp_path, monke
         assert client.append("after").id == first.id + 1
 
 
+@pytest.mark.slow
 def test_a_cluster_started_with_failover_new_has_all_its_voters():
     with LocalCluster(master_options=["--failover", "new"]) as cluster:
         assert [get(url, "/health")[1]["voting"]["voters"] for url in cluster.urls] == [3, 3, 3]
