@@ -13,6 +13,7 @@ REQUIRED_EVENTS = {
     "corrupt batches rejected",
     "master found damage",
     "log corrupted",
+    "died inside a disk job",
     "trimmed",
     "lease granted",
     "job retried later",

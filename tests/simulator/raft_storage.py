@@ -20,6 +20,7 @@ from replog.core.types import EntryId, ticks
 from replog.node.disk_jobs import WRITE_RETRY_INTERVAL_S, DiskJob
 from replog.node.read_jobs import BatchesRead, ReadOutput
 from tests.core.harness.raft_world import RaftWorld
+from tests.simulator.disk import NodeDied
 from tests.simulator.log_reads import ReadEffect
 from tests.simulator.stored_node import StoredNode
 
@@ -45,6 +46,7 @@ class StoredWorld(RaftWorld):
 
     def __init__(self, seed: object, **options) -> None:
         self.counts: Counter[str] = Counter()
+        self._doomed: set[str] = set()
         self._rejections: Counter[tuple[str, int]] = Counter()
         self._granted: dict[str, set[str]] = {}
         """For each consumer, the holders whose lease was acknowledged."""
@@ -128,7 +130,17 @@ class StoredWorld(RaftWorld):
     def _advance_disk_job(self, node: StoredNode) -> int:
         before = node.disk.log if isinstance(node.jobs[0], effects.TruncateLog) else []
         was_corrupt = bool(before) and node.disk.is_corrupt
-        step = node.advance_disk_job()
+        files = node.disk.files
+        if node.name in self._doomed:
+            files.calls_to_death = self.random.randint(1, 8)
+        try:
+            step = node.advance_disk_job()
+        except NodeDied:
+            self.counts["died inside a disk job"] += 1
+            self._doomed.discard(node.name)
+            self.stop(node.name, power=self.random.random() < 0.5)
+            return 0
+        files.calls_to_death = None
         if was_corrupt and node.disk.has_lost_tail:  # It may discard entries once it says so.
             self.counted[node.name] = 0
         elif before:
@@ -207,6 +219,10 @@ class StoredWorld(RaftWorld):
         if self.nodes[name].core is not None:
             self.nodes[name].scrub()
 
+    def die_in_a_disk_job(self, name: str) -> None:
+        """Let a node die inside a system call of one of its next disk jobs."""
+        self._doomed.add(name)
+
     def fill_disk(self, name: str) -> None:
         self.nodes[name].disk.files.is_full = True
 
@@ -239,6 +255,7 @@ class StoredWorld(RaftWorld):
     def check_end(self) -> None:
         """Also assert that all corruption gets repaired, and that no granted lease was lost."""
         self.free_disks()
+        self._doomed.clear()
         super().check_end()
         if any(self.nodes[name].disk.is_corrupt for name in self.members()):
             for name in self.members():

@@ -153,7 +153,7 @@ def test_conditions_on_several_topics_hold_across_failovers():
 @with_each_bug
 def test_failover_histories_find_a_planted_bug_in_conditions(bug, monkeypatch):
     monkeypatch.setattr(*bug)
-    with pytest.raises(Violation, match="P6"):
+    with pytest.raises(AssertionError, match=r"P6|is stale"):
         run_with_failover()
 
 

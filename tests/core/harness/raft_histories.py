@@ -25,6 +25,8 @@ def run_history(
         if trims and world.master and rng.random() < 0.1:
             world.trim(world.master, rng.randint(0, world.shown[world.master.name]))
         match rng.randrange(22):
+            case 0 if rng.random() < 0.5:
+                world.die_in_a_disk_job(name)
             case 0 | 1:
                 if world.nodes[name].core is not None:
                     world.stop(name, power=rng.random() < 0.5)
