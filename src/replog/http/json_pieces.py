@@ -21,6 +21,7 @@ _STRUCTURAL_BYTES_MAX = 2 * PIECE_BYTES
 """A piece with more brackets and quotes is invalid: valid JSON has few between two commas."""
 
 _NON_STRUCTURAL_BYTES = bytes(byte for byte in range(256) if byte not in b'"[]{}')
+_ALL_BUT_OPENING_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[{")
 _CLOSING_BRACKETS = bytes.maketrans(b"[{", b"]}")
 _BRACKET_TO_DEPTH_CHANGE = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 """+1 and -1 as signed bytes."""
@@ -90,7 +91,7 @@ def _decode_start_of_string(content: memoryview) -> tuple[str, int]:
 def is_nested_deeper(value: bytes, depth_max: int) -> bool:
     """Return whether valid JSON has more than `depth_max` levels, using fast byte operations."""
     checkpoint()
-    if len(value) <= PIECE_BYTES and value.count(b"[") + value.count(b"{") <= depth_max:
+    if len(value.translate(None, _ALL_BUT_OPENING_BRACKETS)) <= depth_max:
         return False
     masked = mask_escapes(value) if b"\\" in value else value
     depth, open_quote = 0, b""

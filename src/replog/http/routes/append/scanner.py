@@ -146,8 +146,10 @@ def compact_text(value: bytes) -> str:
         StrictJsonError: it is nested too deeply.
         msgspec.DecodeError, UnicodeDecodeError, RecursionError: it is not valid.
     """
+    if len(value) <= 2 * DEPTH_MAX:  # The common case: too short to be slow or too deep.
+        return msgspec.json.format(value, indent=-1).decode()
     text = compact(value)
-    if len(text) > 2 * DEPTH_MAX and is_nested_deeper(text, DEPTH_MAX):
+    if is_nested_deeper(text, DEPTH_MAX):
         raise StrictJsonError(TOO_DEEP_MESSAGE)
     return text.decode()
 

@@ -287,7 +287,7 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
                     fields = {
                         name: _encode_if_text(value) for name, value in fields.items() if value
                     }
-                    checkpoint()
+                checkpoint()
                 yield encode({name: value for name, value in fields.items() if value})
     if unread_lists > 0:  # Of a repeated JSON field, the parser keeps only the last value.
         raise ValueError("a field with log records is repeated, or is not inside scopeLogs")
