@@ -44,6 +44,8 @@ def test_sqlite_url_without_a_file_is_refused(url):
         ("ssl=verify-full", {"sslmode": "verify-full"}),
         ("sslaccept=strict&sslcert=ca.pem", {"sslmode": "verify-full", "sslrootcert": "ca.pem"}),
         ("sslcert=app.pem&sslkey=app.key", {"sslcert": "app.pem", "sslkey": "app.key"}),
+        ("sslcert=app.pem&service=shop", {"sslcert": "app.pem", "service": "shop"}),
+        ("requiressl=1", {"sslmode": "require"}),
         ("options=-c+search_path%3Dsales", {"options": "-c search_path=sales"}),
         ("host=a:1&host=b:2", {"host": "a,b", "port": "1,2"}),
         ("host=/run/project:region:1", {"host": "/run/project:region:1"}),
@@ -66,3 +68,9 @@ def test_parameters_of_the_application_library_are_ignored():
 def test_unknown_tls_parameter_is_refused(name):
     with pytest.raises(ValueError, match=f"parameter {name} "):
         parse_postgres_url(f"postgresql://db/shop?{name}=x")
+
+
+@pytest.mark.parametrize("url", ["db/shop?password=top&secret", "app:1/top?secret=x@db/shop"])
+def test_part_of_a_password_is_not_taken_for_a_parameter_that_would_be_printed(url):
+    with pytest.raises(ValueError, match="malformed"):
+        parse_postgres_url(f"postgresql://{url}")

@@ -60,6 +60,8 @@ def parse_postgres_url(url: str) -> PostgresUrl:
     known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
     ignored = tuple(name for name in parameters if name not in known)
     for name in ignored:
+        if "@" in parameters[name]:  # This is the end of a password with an unescaped / and ?.
+            raise ValueError(_MALFORMED)
         if re.search("ssl|tls", name, re.IGNORECASE):  # Ignoring it could weaken the connection.
             raise ValueError(
                 f"the parameter {name} is not supported; configure TLS with sslmode, sslrootcert, "
@@ -73,8 +75,9 @@ def _parse_query(query: str) -> dict[str, str]:
     parameters: dict[str, str] = {}
     hosts: list[str] = []
     for item in filter(None, query.split("&")):
-        name, _, value = item.partition("=")
-        if re.fullmatch(r"[\w.-]+", name) is None or "%00" in value:
+        name, separator, value = item.partition("=")
+        # An item without a value may be the part of a password that follows an unescaped &.
+        if re.fullmatch(r"[\w.-]+", name) is None or not separator or "%00" in value:
             raise ValueError(_MALFORMED)
         if name == "options":  # SQLAlchemy and Django encode a space as a plus sign.
             value = re.sub(r"(?<=-c)\+|\+(?=-)", " ", value)
@@ -99,13 +102,15 @@ def _parse_query(query: str) -> dict[str, str]:
 def _translate_tls_parameters(parameters: dict[str, str]) -> None:
     if (flag := parameters.pop("ssl", None)) is not None:  # asyncpg
         parameters.setdefault("sslmode", _SSL_MODE_BY_FLAG.get(flag.lower(), flag))
+    if (flag := parameters.pop("requiressl", None)) is not None:  # libpq's older spelling
+        parameters.setdefault("sslmode", "require" if flag.startswith("1") else "prefer")
     # In Prisma, sslcert is the CA. In libpq it is the client's certificate, which needs a key.
-    has_client_key = (
-        "sslkey" in parameters
-        or "PGSSLKEY" in os.environ
+    may_have_client_key = (
+        bool({"sslkey", "service"} & parameters.keys())
+        or bool({"PGSSLKEY", "PGSERVICE"} & os.environ.keys())
         or os.path.exists(os.path.expanduser("~/.postgresql/postgresql.key"))
     )
-    if "sslcert" in parameters and "sslrootcert" not in parameters and not has_client_key:
+    if "sslcert" in parameters and "sslrootcert" not in parameters and not may_have_client_key:
         parameters["sslrootcert"] = parameters.pop("sslcert")
     is_strict = parameters.pop("sslaccept", "accept_invalid_certs") != "accept_invalid_certs"
     if is_strict and parameters.get("sslmode") != "disable":
