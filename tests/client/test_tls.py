@@ -3,11 +3,14 @@
 `self_signed.pem` is a certificate and its key for 127.0.0.1, used only by these tests.
 """
 
+import asyncio
+import ssl
+from base64 import b64encode
 from pathlib import Path
 
 import pytest
 
-from replog.client import Client, UnreachableError
+from replog.client import AsyncClient, Client, UnreachableError
 from tests.client.fake_cluster import URLS, FakeCluster, problem, respond_with
 from tests.client.fake_server import served
 from tests.support.certificates import Authority
@@ -122,3 +125,43 @@ def test_custom_authorization_header_is_not_replaced(cluster, monkeypatch):
     with served(cluster) as url, Client(url, headers=headers) as client:
         client.append("x")
     assert authorized(cluster) == {"Basic of-a-proxy"}
+
+
+def inline_certificate():
+    text = CERTIFICATE.read_text()
+    start, end = text.index(ssl.PEM_HEADER), text.index(ssl.PEM_FOOTER) + len(ssl.PEM_FOOTER)
+    return "base64:" + b64encode(ssl.PEM_cert_to_DER_cert(text[start:end])).decode()
+
+
+@pytest.mark.parametrize("ca", [str(CERTIFICATE), inline_certificate()], ids=["path", "inline"])
+def test_both_clients_connect_with_the_environment(untrusted_url, monkeypatch, ca):
+    monkeypatch.setenv("REPLOG_URL", untrusted_url)
+    monkeypatch.setenv("REPLOG_CA", ca)
+
+    async def append():
+        async with AsyncClient.from_env(retry_for=0) as client:
+            return await client.append("second")
+
+    with Client.from_env(retry_for=0) as client:
+        assert client.append("first").id == 1
+    assert asyncio.run(append()).id == 2
+    with Client() as client:
+        assert client.urls == ("http://127.0.0.1:8000",)
+
+
+@pytest.mark.parametrize("url", ["", "a.example"])
+def test_from_env_refuses_a_missing_or_invalid_url(monkeypatch, url):
+    monkeypatch.setenv("REPLOG_URL", url)
+    with pytest.raises(ValueError, match="REPLOG_URL"):
+        Client.from_env()
+
+
+@pytest.mark.parametrize("ca", ["base64:", "base64:A", inline_certificate()[:47]])
+def test_damaged_inline_ca_is_reported_instead_of_trusting_others(untrusted_url, monkeypatch, ca):
+    monkeypatch.setenv("SSL_CERT_FILE", str(CERTIFICATE))
+    monkeypatch.setenv("REPLOG_CA", ca)
+    with (
+        Client(untrusted_url, retry_for=0) as client,
+        pytest.raises(UnreachableError, match="REPLOG_CA"),
+    ):
+        client.append("x")
