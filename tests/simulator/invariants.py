@@ -363,6 +363,8 @@ class Checker:
             is_justified = (outcome.reason is RefusalReason.UNKNOWN_ID and not exists) or (
                 outcome.reason is RefusalReason.BAD_WRITE_CONCERN and is_bad_concern
             )
+            may_be_in_flight = receipt.id > record.visible_id
+            is_justified |= outcome.reason is RefusalReason.NOT_READY and may_be_in_flight
             if not is_justified:
                 raise_violation(
                     "P2",

@@ -132,8 +132,8 @@ def write_no_keys(patch: pytest.MonkeyPatch) -> None:
     """Idempotency keys are kept in memory but not written to batch trailers."""
     original = Log.append
 
-    def buggy(self: Log, messages: Sequence[bytes], **kwargs: object) -> EncodedBatch:
-        return original(self, messages, **{**kwargs, "keys": {}})  # type: ignore[arg-type]
+    def buggy(self: Log, messages: Sequence[bytes], *, fields, **kwargs) -> EncodedBatch:
+        return original(self, messages, fields=replace(fields, keys={}), **kwargs)
 
     patch.setattr(Log, "append", buggy)
 
