@@ -218,3 +218,23 @@ def test_failover_directory_opens_in_either_role(tmp_path):
     )
     followed.close()
     open_directory(disk, path, role=Role.MASTER, take_over=False).close()
+
+
+def test_commit_known_only_from_a_trailer_survives_the_truncation_of_that_batch():
+    """A power failure lost the commit mark. The node serves entry 1, and must keep doing so."""
+    disk = SimFilesystem(Random(0))
+
+    def restart():
+        disk.end_process()
+        return open_directory(disk, "/data", role=Role.SECONDARY, take_over=False)
+
+    directory = restart()
+    directory.update_state(log_id=LogId("log"))
+    directory.log.set_log_id(LogId("log"))
+    first = directory.log.append((b'"1"',), epoch=Epoch(1), committed_id=EntryId(0), time_ms=1)
+    directory.log.append((b'"2"',), epoch=Epoch(1), committed_id=EntryId(1), time_ms=1)
+    directory.log.sync()
+    log = restart().log
+    assert log.known_committed == 1
+    log.truncate(first.head)
+    assert restart().log.known_committed == 1

@@ -291,6 +291,9 @@ def open_directory(
         accept_loss = "accept-loss" in passed_flags and "accept-loss" not in applied_flags
         if accept_loss:
             log.quarantine_damage()
+        # The commit index may come from the last trailer. The node serves entries up to it, so it
+        # must not be forgotten if that batch is truncated.
+        log.store_commit_mark(min(log.known_committed, log.durable.last_id))
         new_state = replace(
             _state_after_open(state, log, role, has_failover=has_failover, accept_loss=accept_loss),
             spent=applied_flags,
