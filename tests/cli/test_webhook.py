@@ -396,3 +396,21 @@ def test_fail_on_error_reports_an_entry_until_its_retry_succeeds(client, receive
     check = ["--until-now", "--fail-on-error"]
     runs = [["--fail-on-error"], check, ["--until-now"], check, check]
     assert [invoke("consume", "cron", *options, *run).exit_code for run in runs] == [2, 8, 0, 8, 0]
+
+
+def test_fail_on_error_limits_the_attempts_of_a_webhook_by_default(client, receiver, monkeypatch):
+    monkeypatch.setattr("replog.cli.commands.consumers.DEFAULT_ATTEMPTS", 1)
+    client.append("one", topic="nightly")
+    receiver.statuses = [500]
+    options = ["--topic", "nightly", "--until-now", "--fail-on-error", "--url", client.urls[0]]
+    assert invoke("consume", "nightly", "--post", receiver.url, *options).exit_code == 8
+
+
+def test_fail_on_error_ends_a_run_that_a_full_dead_letter_list_blocks(client, receiver):
+    stored = client.append_many(["x"] * 102, topic="outage")
+    receiver.statuses = [500] * 102
+    options = ["--topic", "outage", "--until-now", "--fail-on-error", "--url", client.urls[0]]
+    ended = invoke("consume", "outage", "--post", receiver.url, "--tries", "1", *options)
+    assert (ended.exit_code, "later entries were not processed" in ended.stderr) == (8, True)
+    [consumer] = [one for one in client.consumers() if one.name == "outage"]
+    assert (consumer.handled_id, consumer.stuck_id) == (stored.last - 2, stored.last - 1)
