@@ -414,3 +414,15 @@ def test_fail_on_error_ends_a_run_that_a_full_dead_letter_list_blocks(client, re
     assert (ended.exit_code, "later entries were not processed" in ended.stderr) == (8, True)
     [consumer] = [one for one in client.consumers() if one.name == "outage"]
     assert (consumer.handled_id, consumer.stuck_id) == (stored.last - 2, stored.last - 1)
+
+
+@pytest.mark.slow
+def test_sender_starts_although_the_listed_node_lags(receiver, tmp_path):
+    with ProcessCluster(tmp_path, secondaries=1) as cluster:
+        master, lagging = cluster.start_all().urls
+        with Client(master) as client:
+            client.append("one")
+            assert call("PUT", f"{lagging}/delay", body='{"seconds":3600}').is_success
+            client.append("two", w=1)
+        with running("consume", "crm", "--post", receiver.url, "--url", lagging):
+            wait_until(lambda: receiver.deliveries, "the first entry is delivered")
