@@ -45,6 +45,7 @@ class Right(StrEnum):
 
 
 ALL_RIGHTS = frozenset(Right)
+_ROLES_ADVICE = f"the roles are {', '.join(Right)}; separate them with commas and no spaces"
 
 _IMPLIED_RIGHTS = {
     Right.ADMIN: frozenset({Right.READ, Right.APPEND, Right.MONITOR, Right.ADMIN}),
@@ -100,12 +101,12 @@ class Tokens:
         identity = (
             _UNKNOWN_IDENTITY
             if token is None
-            else self.identities.get(_hash_token(token), _UNKNOWN_IDENTITY)
+            else self.identities.get(hash_token(token), _UNKNOWN_IDENTITY)
         )
         return TokenIdentity(identity.name, UNRESTRICTED.rights) if self.is_open else identity
 
 
-def _hash_token(token: str) -> bytes:
+def hash_token(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()
 
 
@@ -138,7 +139,7 @@ def parse_tokens(data: bytes, *, path: str) -> Tokens:
         digest = (
             bytes.fromhex(secret.removeprefix(_HASH_PREFIX))
             if _is_hashed(secret)
-            else _hash_token(secret)
+            else hash_token(secret)
         )
         existing = identities.get(digest, TokenIdentity(words[0], {}))
         merged = {
@@ -187,9 +188,7 @@ def parse_roles(roles: str) -> Rights:
     for role in roles.split(","):
         name, colon, prefix = role.partition(":")
         if name not in set(Right):
-            raise ValueError(
-                f"the roles are {', '.join(Right)}; separate them with commas and no spaces"
-            )
+            raise ValueError(_ROLES_ADVICE)
         if colon and (name not in _TOPIC_SCOPED_RIGHTS or not prefix or "*" in prefix):
             raise ValueError(
                 "only read, append and consume take a topic prefix; write the prefix without *, "
@@ -198,6 +197,32 @@ def parse_roles(roles: str) -> Rights:
         for right in _IMPLIED_RIGHTS.get(Right(name), {Right(name), Right.MONITOR}):
             rights[right] = (*rights.get(right, ()), prefix if right == name else "")
     return rights
+
+
+def format_roles(rights: Rights) -> str:
+    """Return the roles that grant `rights`, without those that others imply."""
+    for right in (Right.NODE, Right.ADMIN):
+        if right in rights:
+            return right.value
+    roles = {
+        f"{right}:{prefix}" if prefix else right.value
+        for right, prefixes in rights.items()
+        for prefix in prefixes
+    }
+    return ",".join(sorted(roles - {Right.MONITOR.value} or roles))
+
+
+def validate_new_token(name: str, roles: str) -> Rights:
+    """Return the rights of a new token. Raises `ValueError` if `name` or `roles` is not valid."""
+    if not name or name.startswith("#") or name.split() != [name]:
+        raise ValueError("the name must be one word and must not start with #")
+    if roles.split() != [roles]:
+        raise ValueError(_ROLES_ADVICE)
+    return parse_roles(roles)
+
+
+def generate_token() -> str:
+    return f"replog_{secrets.token_urlsafe(32)}"
 
 
 class TokensFile:
@@ -252,11 +277,9 @@ def add_token(path: str, name: str, roles: str) -> str:
         ValueError: `name` or `roles` is not valid.
         ConfigurationError: the file cannot be written or is not valid.
     """
-    if not name or name.startswith("#") or name.split() != [name]:
-        raise ValueError("the name must be one word and must not start with #")
-    rights = parse_roles(roles)
-    token = f"replog_{secrets.token_urlsafe(32)}"
-    secret = token if Right.NODE in rights else _HASH_PREFIX + _hash_token(token).hex()
+    rights = validate_new_token(name, roles)
+    token = generate_token()
+    secret = token if Right.NODE in rights else _HASH_PREFIX + hash_token(token).hex()
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         with open(descriptor, "r+b") as stream:
