@@ -4,6 +4,7 @@ main             the table of commands
 help             groups the commands and options in `--help`
 commands         one module for each command, or for a few related ones
 run              runs one node or a local cluster
+provisioning     the parts of `replog init` and `replog join`
 output           common options, tables and exit codes
 node_client      the Python client, wrapped for commands
 node_health      fetches a node's health, and names its states

@@ -1,0 +1,110 @@
+"""`replog init` and `replog join --dir` keep secrets private, and never replace other files."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from replog.cli.output import ExitCode
+from replog.config import load_settings
+from tests.cli.runner import invoke
+
+NAMES = ["127.0.0.1:8001", "127.0.0.1:8002", "localhost"]
+
+
+@pytest.fixture
+def secret(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert invoke("init", *NAMES).exit_code == 0
+    return Path("cluster.secret").read_text()
+
+
+def join(name, secret, *options, directory="node"):
+    return invoke("join", name, "--dir", directory, *options, stdin=secret)
+
+
+def files():
+    return {path: path.read_bytes() for path in Path().rglob("*") if path.is_file()}
+
+
+def settings():
+    return load_settings(flags={}, environment={}, config_path="node/node.toml")
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "secondaries"),
+    [
+        (NAMES[0], (), ("https://127.0.0.1:8002", "https://localhost:8000")),
+        (NAMES[0], ("--new",), ()),
+        (NAMES[1], (), ()),
+        ("127.0.0.1:8004", ("--new",), ()),
+    ],
+)
+def test_only_the_first_node_of_a_new_cluster_creates_the_log(secret, name, options, secondaries):
+    assert join(name, secret, *options).exit_code == 0
+    assert settings().role == ("master" if secondaries else "secondary")
+    assert (settings().advertise_url, settings().secondaries) == (f"https://{name}", secondaries)
+    for path in (Path("cluster.secret"), *Path("node/secrets").iterdir()):
+        assert path.stat().st_mode & 0o777 == 0o600, path
+
+
+@pytest.mark.parametrize(
+    "name",
+    [NAMES[0], "http://c", "c:0", "c:x", "c/path", "u:p@c", "0.0.0.0", "a,b", "a b", "", "[::1"],
+)
+def test_init_refuses_a_repeated_or_invalid_name(tmp_path, monkeypatch, name):
+    monkeypatch.chdir(tmp_path)
+    assert invoke("init", *NAMES[:2], name).exit_code == ExitCode.USAGE
+    assert files() == {}
+
+
+def test_init_does_not_replace_a_secret(secret):
+    before = files()
+    assert invoke("init", *NAMES).exit_code == ExitCode.ENVIRONMENT
+    assert files() == before
+
+
+def test_init_recovers_the_secret_from_a_node(secret):
+    join(NAMES[1], secret)
+    Path("cluster.secret").unlink()
+    assert invoke("init", *NAMES, "--config", "node/node.toml").exit_code == 0
+    assert Path("cluster.secret").read_text() == secret
+
+
+def test_repeated_join_keeps_edits_and_completes_an_interrupted_one(secret):
+    join(NAMES[0], secret)
+    complete = files()
+    Path("node/node.toml").unlink()
+    Path("node/secrets/tokens").unlink()
+    assert join(NAMES[0], secret).exit_code == 0
+    assert files() == complete
+    for path in map(Path, ("node/node.toml", "node/secrets/tokens")):
+        path.write_text(path.read_text() + "# edited\n")
+    edited = files()
+    assert join(NAMES[0], secret).exit_code == 0
+    assert files() == edited
+
+
+@pytest.mark.parametrize("other", ["name", "secrets/ca.key", "secrets/tokens.json", "data/marks"])
+def test_join_refuses_the_files_of_another_node(secret, other):
+    if other == "name":
+        join(NAMES[1], secret)
+    else:
+        Path("node", other).parent.mkdir(parents=True)
+        Path("node", other).write_text("other")
+    before = files()
+    result = join(NAMES[0], secret)
+    assert (result.exit_code, files()) == (ExitCode.ENVIRONMENT, before)
+    assert "belongs to another node" in result.stderr
+
+
+def test_join_refuses_an_unknown_name_and_a_damaged_secret_without_quoting_it(secret):
+    fields = json.loads(secret)
+    assert join("127.0.0.1:8004", secret).exit_code == ExitCode.USAGE
+    changes = [{"format": 2}, {"ca_key": fields["ca_key"][:80]}, {"node_token": "short"}]
+    for damaged in ("", secret[:-20], *(json.dumps(fields | change) for change in changes)):
+        result = join(NAMES[0], damaged)
+        assert result.exit_code == ExitCode.USAGE
+        assert fields["node_token"] not in result.output
+        assert "PRIVATE" not in result.output
+    assert not Path("node").exists()
