@@ -1,8 +1,7 @@
 """Fake programs for the machines of `machines.py`. Usage: `fake_programs.py NAME ARGUMENTS`.
 
 `apt-get` does nothing, because the packages are already installed. `git clone` links to this
-checkout and its virtual environment. `scp` copies between the machines' directories. `systemctl`
-starts and stops the command of a unit file.
+checkout and its virtual environment. `systemctl` starts and stops the command of a unit file.
 """
 
 from __future__ import annotations
@@ -10,7 +9,6 @@ from __future__ import annotations
 import os
 import re
 import shlex
-import shutil
 import signal
 import subprocess
 import sys
@@ -33,13 +31,6 @@ def git(*arguments: str) -> None:
         (clone / name).symlink_to(ROOT / name)
 
 
-def scp(*arguments: str) -> None:
-    *files, target = arguments
-    host, _, directory = target.removeprefix("root@").partition(":")
-    for file in files:
-        shutil.copy(file, f"{os.environ['MACHINES']}/{host}{directory}")
-
-
 def systemctl(command: str, *arguments: str) -> None:
     if command == "enable":
         assert arguments[0] == "--now"
@@ -49,7 +40,7 @@ def systemctl(command: str, *arguments: str) -> None:
             stop(arguments[0])
         if command != "stop":
             start(arguments[0])
-    else:
+    elif command not in {"show", "daemon-reload"}:
         raise SystemExit(f"the fake systemctl does not support {command}")
 
 
@@ -75,7 +66,7 @@ def start(unit: str) -> None:
         name, _, value = line.partition("=")
         if not name.startswith("#"):
             environment[name] = value.strip('"')
-    for directory in settings.get("StateDirectory", ()):
+    for directory in " ".join(settings.get("StateDirectory", ())).split():
         Path("/var/lib", directory).mkdir(exist_ok=True)
     [command] = settings["ExecStart"]
     arguments = [word for word in shlex.split(command) if word != "$ARGS"]
@@ -103,7 +94,7 @@ def stop(unit: str) -> None:
 def main() -> None:
     name, *arguments = sys.argv[1:]
     if name != "apt-get":
-        {"git": git, "scp": scp, "systemctl": systemctl}[name](*arguments)
+        {"git": git, "systemctl": systemctl}[name](*arguments)
 
 
 if __name__ == "__main__":

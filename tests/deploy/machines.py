@@ -18,7 +18,7 @@ from tests.support.launching import ROOT
 from tests.support.namespaces import Network
 from tests.support.waiting import DEADLINE_S
 
-FAKE_PROGRAMS = ("apt-get", "git", "scp", "systemctl")
+FAKE_PROGRAMS = ("apt-get", "git", "systemctl")
 # The machines start without CA certificates, because hashing them takes two seconds each.
 SETUP_SCRIPT = """
 set -e
@@ -100,7 +100,6 @@ class Machines:
             "PATH": f"{self._directory}/programs:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             "HOME": str(self.files(name) / "home"),
             "PYTHONPATH": str(ROOT),
-            "MACHINES": str(self._directory),
         }
         done = subprocess.run(
             ["nsenter", f"--target={self._pids[name]}", "--all", "sh", "-ec", script],
