@@ -157,12 +157,26 @@ async def test_topic_whose_entries_were_all_trimmed_is_empty(nodes, monkeypatch,
     assert isinstance(await append(master, topic, expect=0), Stored)
 
 
-@pytest.mark.parametrize("topic", ["cached", "uncached"])
-async def test_topic_is_not_empty_because_its_segment_is_missing(nodes, monkeypatch, topic):
-    master = await master_with_old_topics(nodes, monkeypatch)
+async def delete_oldest_segment(master):
     (master.directory / "segments" / min(master.segments())).unlink()
     master.node._executor.scrub()
     await until(lambda: master.node._core.state.repair.missing_range, "the loss is noticed")
+
+
+@pytest.mark.parametrize("topic", ["cached", "uncached", "new"])
+async def test_condition_that_missing_segments_cannot_affect_is_decided(nodes, monkeypatch, topic):
+    master = await master_with_old_topics(nodes, monkeypatch)
+    await delete_oldest_segment(master)
+
+    assert (await append(master, topic, expect=2)).reason is RefusalReason.TRIMMED
+    assert isinstance(await append(master, topic, expect=master.node.first_id), Stored)
+    assert (await append(master, topic, expect=0)).last_id == 11
+
+
+@pytest.mark.parametrize("topic", ["cached", "uncached"])
+async def test_topic_is_not_empty_because_its_segment_is_missing(nodes, monkeypatch, topic):
+    master = await master_with_old_topics(nodes, monkeypatch)
+    await delete_oldest_segment(master)
 
     refused = await append(master, topic, expect=0)
     assert refused.reason is RefusalReason.NOT_READY

@@ -184,6 +184,17 @@ def test_failed_topic_lookup_refuses_only_appends_with_that_condition() -> None:
     assert isinstance(outcome(world, to(world, "a", expect=0, keys=("k",))), Stored)
 
 
+def test_topic_is_looked_up_again_if_missing_segments_return_during_its_lookup() -> None:
+    world = serving_world()
+    assert isinstance(outcome(world, world.append("in a segment that was missing")), Stored)
+    world.slow_reads = True
+    request = to(world, "a", expect=0)
+    [lookup] = take_lookups(world)
+    world.slow_reads = False
+    world.step(0, ev.TopicLastIdFound("a", 1, lookup.generation, is_upper_bound=True))
+    assert isinstance(outcome(world, request), Stored)
+
+
 def test_topic_lookup_wait_ends_on_disconnect_timeout_or_stop() -> None:
     world = serving_world()
     world.slow_reads = True

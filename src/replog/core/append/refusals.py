@@ -53,6 +53,16 @@ def trimmed_refusal(append: Append, topic: str, first_id: EntryId) -> Refused:
     return Refused(RefusalReason.TRIMMED, detail, first_id=first_id)
 
 
+def missing_topic_end_refusal(topic: str, log_start_id: EntryId) -> Refused:
+    """Return the refusal for a precondition that depends on missing segment files."""
+    return Refused(
+        RefusalReason.NOT_READY,
+        f"the entries up to {log_start_id - 1} are missing on the master, and the topic {topic} "
+        "may end among them; restore them, or accept the loss with "
+        f"`replog trim --to {log_start_id}`; nothing was stored",
+    )
+
+
 def unknown_id_refusal(
     id: EntryId, last_id: EntryId, damage: Sequence[Damage], *, is_serving: bool
 ) -> Refused:
