@@ -79,14 +79,26 @@ def test_node_with_a_new_disk_is_ready_only_once_it_is_promoted():
     assert world.nodes["c"].disk.node_id in world.master.core.leader.committed_members.voters
 
 
-def test_master_that_took_over_is_ready_only_with_three_voters():
+def test_nodes_are_ready_after_a_take_over_although_the_others_are_lost():
     world = established_cluster()
     for name in "abc":
         world.stop(name, power=False)
     world.start("b", takes_over=True)
+    world.run_until(lambda: ready_nodes(world) == "b")
     world.start("c")
-    world.run(5)
-    assert len(world.master.core.leader.committed_members.voters) == 2
-    assert ready_nodes(world) == ""
-    world.start("a")
-    world.run_until(lambda: ready_nodes(world) == "abc")
+    world.run_until(lambda: ready_nodes(world) == "bc")
+    assert world.master.core.leader.committed_members.voters == {"b", "c"}
+
+
+def test_restarted_voter_is_ready_while_a_replaced_node_is_still_a_learner():
+    world = established_cluster()
+    world.stop("c", power=False)
+    world.wipe("c")
+    world.start("c")
+    world.run_until(lambda: len(world.master.core.leader.voters) == 2)
+    world.stop("c", power=False)
+    world.stop("b", power=False)
+    world.start("b")
+    world.run(10)
+    assert len(world.master.core.leader.voters) == 2
+    assert ready_nodes(world) == "ab"

@@ -52,9 +52,3 @@ class Members(
     def voters(self) -> frozenset[NodeId]:
         """The ids of the nodes that count for elections and commits."""
         return frozenset(node.node_id for node in self.nodes if node.has_vote)
-
-    @property
-    def established_voters(self) -> frozenset[NodeId]:
-        """The voters; empty while failover is not possible until a learner is promoted."""
-        voters = self.voters
-        return voters if len(voters) >= min(len(self.nodes), FAILOVER_NODES_MIN) else frozenset()
