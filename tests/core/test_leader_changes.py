@@ -20,7 +20,7 @@ from tests.core.harness.raft_world import DiskFault, RaftWorld
 
 def cluster(seed: int = 1, *, election_timeouts_s=(1.6, 1.6, 1.6)) -> RaftWorld:
     """Return an idle cluster that `a` leads."""
-    world = RaftWorld(seed, late="abc")
+    world = RaftWorld(seed, nodes=len(election_timeouts_s), late="abcde")
     world.redial, world.latency, world.disk = (10, 10), 1, 0
     for node, seconds in zip(world.nodes.values(), election_timeouts_s, strict=True):
         node.timeouts = derive_timeouts(seconds)
@@ -126,6 +126,27 @@ def test_transfer_prefers_the_follower_with_a_fast_disk() -> None:
     assert world.master.name == "c"
 
 
+@pytest.mark.parametrize("transferee", "bc")
+def test_slow_disk_does_not_redirect_a_requested_transfer(transferee: str) -> None:
+    world = cluster()
+    world.disk_faults, world.slow_disk = {"a": DiskFault.SLOW}, ticks(0.4)
+    append(world)
+    append(world)
+    world.run(7.0)
+    world.append("a", b"the third slow batch")
+    world.deliver(world.master, LeaderTransferRequested(transferee))
+    await_successor(world, within_s=1.0)
+    assert (world.master.name, elections(world)) == (transferee, {ElectionCause.TRANSFER: 1})
+
+
+def test_leadership_does_not_alternate_between_two_nodes_with_full_disks() -> None:
+    world = cluster(election_timeouts_s=(1.6,) * 5)
+    world.disk_faults = dict.fromkeys("ab", DiskFault.LOG_FULL)
+    world.append("a", b"refused")
+    world.run_until(lambda: world.master and world.master.name not in "ab", within_s=15.0)
+    assert append(world) < 1.0
+
+
 # --- the election timeout -----------------------------------------------------------------------
 
 
@@ -169,6 +190,16 @@ def test_killed_leader_is_replaced_at_once_despite_a_raised_election_timeout() -
     world = cluster(election_timeouts_s=(30.0,) * 3)
     world.stop("a", power=False)
     await_successor(world, within_s=2.0)
+
+
+def test_former_leader_does_not_wait_for_a_raised_election_timeout() -> None:
+    world = cluster(election_timeouts_s=(10.0,) * 3)
+    for name in "bc":
+        world.stop(name, power=False)
+    world.append("a", b"only a has this, so only a can win")
+    world.run_until(lambda: world.master is None)
+    world.start("b")
+    world.run_until(lambda: world.master, within_s=3.0)
 
 
 @pytest.mark.parametrize("timeouts_s", [(60.0, 1.0, 1.6), (1.0, 60.0, 60.0)])
