@@ -14,11 +14,14 @@ class ServingGate(Protocol):
     """Tells a leader that was not elected whether its log and epoch may be trusted."""
 
     @property
-    def is_open(self) -> bool: ...
+    def is_open(self) -> bool:
+        """Whether the startup checks have passed. Until then, appends wait."""
 
-    def deposed_refusal(self) -> Refused | None: ...
+    def deposed_refusal(self) -> Refused | None:
+        """Return the error for clients if another leader or another log has replaced this one."""
 
-    def incomplete_refusal(self) -> Refused | None: ...
+    def incomplete_refusal(self) -> Refused | None:
+        """Return the error for appends while this log is damaged or may lack entries."""
 
 
 class LeaderView(Protocol):
