@@ -1,4 +1,4 @@
-"""Scan the log for entries by author or by a substring of the message.
+"""Scan the log for entries by author, by text in the message, or by JSON fields.
 
 Any thread may use it. There is no index: a scan searches the stored bytes, and decodes only
 the lines that can match.
@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from io import BytesIO
 from itertools import compress, repeat
 from operator import contains, itemgetter, not_
@@ -23,6 +24,13 @@ import msgspec
 
 from replog.core.types import EntryId
 from replog.storage.format import ENTRY_END, ENTRY_PREFIX, encode_message, entry_prefix
+from replog.storage.json_search import (
+    FieldCondition,
+    escape_patterns,
+    has_fields,
+    has_text,
+    value_pattern,
+)
 from replog.storage.lookup import batches_at, parse_errors_as_damage
 from replog.storage.reader import without_trailers
 from replog.storage.segment_set import SegmentSet
@@ -40,11 +48,19 @@ SKIP_AHEAD_MATCHES_MAX: Final = 25
 SHORT_LINE_BYTES: Final = 64
 """Below this average length, the cost per line outweighs the cost per byte."""
 
+DECODED_BYTES_PER_YIELD: Final = 8 * 1024
+"""A scan releases the GIL after decoding this much JSON, which takes about 0.3 ms."""
+
+PLAIN_WORDS_MAX: Final = 3
+"""The number of words of a search text that rule out escaped lines before they are decoded."""
+
 _KIND_OFFSET: Final = 2
 """The offset of the first byte in which an entry line differs from a trailer."""
 _ENTRY_KIND_TO_ONE: Final = bytes(byte == ENTRY_PREFIX[_KIND_OFFSET] for byte in range(256))
 
 _JSON_ENVELOPE_FRAGMENT_PATTERN: Final = re.compile(rb"[{}]|i?d|i|:?[0-9]*,?")
+_PLAIN_WORD_PATTERN: Final = re.compile(r"[-\w .,:]+", re.ASCII)
+"""Text that JSON libraries do not escape by default."""
 _ASCII_BYTE_VALUES: Final = bytes(range(128))
 
 
@@ -61,13 +77,15 @@ class SearchFilter:
 
     Attributes:
         by: the name of the token that appended the entry.
-        contains: literal text in the decoded message.
+        contains: literal text in the message, or in a decoded string of a JSON message.
         ignores_case: `contains` is compared after Unicode case folding.
+        where: conditions on the fields of a JSON message, which must all hold.
     """
 
     by: str | None = None
     contains: str | None = None
     ignores_case: bool = False
+    where: tuple[FieldCondition, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,16 +144,22 @@ def scan(
         mask, lines = _select_entries(
             payload, first, mask, search_filter.by, is_yielding=is_yielding
         )
-        if (text := search_filter.contains) is not None:
+        for select in _message_selectors(search_filter):
             masks, found = list[bytes](), list[bytes]()
             for piece in _paced(lines, is_yielding=is_yielding):
                 size = piece.count(ENTRY_END) if is_yielding else mask.count(1)
-                masks.append(
-                    _mask_of_text(piece, size, text, ignores_case=search_filter.ignores_case)
-                )
+                masks.append(select(piece, size))
                 found.append(_select_lines(piece, masks[-1]))
             mask, lines = narrow(mask, b"".join(masks)), b"".join(found)
     return Matches(first, last, mask.rstrip(b"\0")), lines
+
+
+def _message_selectors(search_filter: SearchFilter) -> Iterator[Callable[[bytes, int], bytes]]:
+    """Yield functions that take lines and their number, and return the mask of the matches."""
+    if (text := search_filter.contains) is not None:
+        yield partial(_mask_of_text, text=text, ignores_case=search_filter.ignores_case)
+    if search_filter.where:
+        yield partial(_mask_of_fields, conditions=search_filter.where)
 
 
 def split_into_pieces(lines: bytes) -> Iterator[bytes]:
@@ -223,12 +247,77 @@ def _mask_of_author(all_lines: list[bytes], is_entry: bytes, author: str, first:
 
 
 def _mask_of_text(lines: bytes, count: int, text: str, *, ignores_case: bool) -> bytes:
-    """Select those of `count` lines whose message contains `text`.
+    """Select those of `count` lines whose message contains `text`, literally or with escapes."""
+    if ignores_case:
+        text = text.casefold()
+    literal = _mask_of_literal(lines, count, text, ignores_case=ignores_case)
+    if 0 not in literal:
+        return literal
+    escaped = _mask_of_escaped(lines, count, text, ignores_case=ignores_case)
+    undecided = (int.from_bytes(escaped) & ~int.from_bytes(literal)).to_bytes(count)
+    is_match = partial(has_text, text=text, ignores_case=ignores_case)
+    return _union(literal, _narrow_by_decoding(undecided, lines, is_match))
+
+
+def _mask_of_fields(lines: bytes, count: int, conditions: Sequence[FieldCondition]) -> bytes:
+    """Select those of `count` lines whose message is JSON that meets all `conditions`."""
+    mask = b"\1" * count
+    for condition in conditions:
+        candidates, size = _select_lines(lines, mask), mask.count(1)
+        plain = _mask_of_pattern(candidates, size, value_pattern(condition.value))
+        escaped = _mask_of_escaped(candidates, size, condition.value, ignores_case=False)
+        mask = narrow(mask, _union(plain, escaped))
+    return _narrow_by_decoding(mask, lines, partial(has_fields, conditions=conditions))
+
+
+def _mask_of_escaped(lines: bytes, count: int, text: str, *, ignores_case: bool) -> bytes:
+    """Select the lines that may contain `text` with at least one of its characters escaped."""
+    mask = _mask_of_escapes(lines, count, text, ignores_case=ignores_case)
+    # Every line of a log may have an escaped "ü", but few also have the "ller" of "Müller".
+    words = sorted(_PLAIN_WORD_PATTERN.findall(text), key=len, reverse=True)
+    for word in words[:PLAIN_WORDS_MAX]:
+        if size := mask.count(1):
+            candidates = _select_lines(lines, mask)
+            literal = _mask_of_literal(candidates, size, word, ignores_case=ignores_case)
+            escaped = _mask_of_escapes(candidates, size, word, ignores_case=ignores_case)
+            mask = narrow(mask, _union(literal, escaped))
+    return mask
+
+
+def _mask_of_escapes(lines: bytes, count: int, text: str, *, ignores_case: bool) -> bytes:
+    """Select the lines that may contain an escape of any character of `text`."""
+    mask = bytes(count)
+    if b"\\" in lines:
+        for part, pattern in escape_patterns(text, ignores_case=ignores_case).items():
+            if part in lines:
+                mask = _union(mask, _mask_of_pattern(lines, count, pattern))
+    return mask
+
+
+def _union(mask: bytes, other: bytes) -> bytes:
+    return (int.from_bytes(mask) | int.from_bytes(other)).to_bytes(len(mask))
+
+
+def _narrow_by_decoding(mask: bytes, lines: bytes, is_match: Callable[[str], bool]) -> bytes:
+    """Narrow `mask` to the lines for whose message `is_match` is true."""
+    if 1 not in mask:
+        return mask
+    selection, decoded_bytes = bytearray(), 0
+    for entry in _decode_entries(_select_lines(lines, mask)):
+        selection.append(is_match(entry.message))
+        decoded_bytes += len(entry.message) + SHORT_LINE_BYTES
+        if decoded_bytes >= DECODED_BYTES_PER_YIELD:
+            decoded_bytes = 0
+            sleep(0)
+    return narrow(mask, bytes(selection))
+
+
+def _mask_of_literal(lines: bytes, count: int, text: str, *, ignores_case: bool) -> bytes:
+    """Select the lines whose message contains `text` itself, which must already be folded.
 
     Messages are stored as canonical JSON, so each match contains the encoded text.
     """
     if ignores_case:
-        text = text.casefold()
         lines = _fold_case(lines, text)
     encoded = encode_message(text)[1:-1]
     mask = _mask_of_bytes(lines, count, encoded)
@@ -260,6 +349,17 @@ def _mask_of_bytes(lines: bytes, count: int, encoded: bytes) -> bytes:
         texts = lines.decode("latin-1").split("}\n")
         return bytes(map(contains, texts, repeat(encoded.decode("latin-1"))))[:-1]
     return bytes([index != -1 for index in map(bytes.find, BytesIO(lines), repeat(encoded))])
+
+
+def _mask_of_pattern(lines: bytes, count: int, pattern: re.Pattern[bytes]) -> bytes:
+    """Select those of `count` lines in which `pattern` occurs."""
+    mask, stop = bytearray(), 0
+    for _ in range(SKIP_AHEAD_MATCHES_MAX):
+        if (match := pattern.search(lines, stop)) is None:
+            return bytes(mask.ljust(count, b"\0"))
+        mask += bytes(lines.count(ENTRY_END, stop, match.start())) + b"\1"
+        stop = lines.index(b"\n", match.start()) + 1
+    return bytes(mask) + bytes(map(bool, map(pattern.search, BytesIO(lines[stop:]))))
 
 
 def _may_be_false_match(encoded: bytes, lines: bytes) -> bool:
