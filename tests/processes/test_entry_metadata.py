@@ -148,7 +148,7 @@ def test_a_search_combines_with_topics_metadata_and_paging(audited: AuditedClust
     last = audited.append(0, "web", many)
     odd = audited.read(f"?contains=dense&topic=d-1-*&min_id={last}")
     assert [one["message"] for one in odd] == [f"dense {n}" for n in range(1, 60, 2)]
-    for query in ("contains=", "by=", "contains=x&wait=1"):
+    for query in ("contains=", "by=", "where=x"):
         assert audited.request(0, "orders", f"/logs?{query}").status_code == 400
 
 

@@ -15,7 +15,7 @@ from replog.node import topics as node_topics
 from replog.tokens import Right, TokenIdentity
 from tests.http.each import each
 from tests.http.entries import next_entry
-from tests.support.subscribers import Stream
+from tests.support.subscribers import Event, Stream
 
 BATCH = b'[{"message":"x","topic":"a"},{"message":"y"%b}]'
 
@@ -253,6 +253,17 @@ def test_topic_stream_delivers_each_entry_once_across_reconnects(orders):
         with Stream(orders.port, "?topic=stock&from=1", headers) as stream:
             actual += [next_entry(stream) for _ in range(count)]
     assert actual == [{"id": n, "message": str(n), "topic": "stock"} for n in range(2, 30, 3)]
+
+
+def test_heartbeats_of_a_topic_stream_carry_the_position(orders, monkeypatch):
+    monkeypatch.setattr(follow, "HEARTBEAT_INTERVAL_S", 0.02)
+    query, lines = "?topic=stock&from=30", {"Accept": "application/x-ndjson"}
+    with Stream(orders.port, query) as stream:
+        assert [stream.event(), stream.event()][1] == Event(":", 30, "")
+    with Stream(orders.port, query, {**lines, "Replog-Heartbeat": "position"}) as stream:
+        assert stream.line() == b'{"next":31}'
+    with Stream(orders.port, query, lines) as stream:
+        assert stream.line() == b"", "a client that did not ask takes every line for an entry"
 
 
 def test_a_stream_of_a_prefix_delivers_stored_and_new_entries(orders):
