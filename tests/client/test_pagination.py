@@ -3,7 +3,7 @@
 import httpx2
 import pytest
 
-from replog.client import Entry, OtherLogError, UnreachableError
+from replog.client import Client, Entry, OtherLogError, UnreachableError
 from tests.client.both_clients import follow
 from tests.client.fake_cluster import (
     IDLE_HEARTBEATS,
@@ -49,6 +49,26 @@ def test_follow_refuses_to_continue_in_another_log(harness):
         with pytest.raises(OtherLogError):
             next(following)
     assert harness.cluster.request_lines()[-1] == "GET c/health"
+
+
+def test_filtered_follow_resumes_at_the_position_of_the_last_heartbeat(harness):
+    harness.cluster.fail(A, stream(line(1) + b'{"next":5}\n{"ne', b'xt":9}\n', None))
+    harness.cluster.fail(B, stream(line(12)))
+    with harness.client() as client:
+        assert follow(client, 2, 1, where={"a": None}) == entries(1, 12)
+    assert harness.cluster.request_lines()[-1] == "GET b/logs/stream?from=9&where=a%3Dnull"
+
+
+@pytest.mark.parametrize("make_client", [Client])
+def test_place_of_a_filtered_follow_moves_with_heartbeats(harness):
+    harness.cluster.log_ids = {A: "one", B: "two", C: "two"}
+    harness.cluster.fail(A, stream(line(1), b'{"next":9}\n'))
+    with harness.client() as client:
+        following = client.follow(1, topic="t")
+        next(following)
+        with pytest.raises(OtherLogError):
+            next(following)
+        assert following.place == "9-one"
 
 
 def test_follow_discards_a_stream_with_a_gap(harness):
