@@ -1,6 +1,6 @@
 """Measure searches against a whole-log read, and how long appends take during each.
 
-    python -m benchmarks.search
+    python -m benchmarks.search [QUERY ...]
 
 It starts one node and takes under a minute. A rate is the node's CPU time for a whole-log read,
 divided by its CPU time for the search.
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import statistics
+import sys
 import tempfile
 import threading
 import time
@@ -27,7 +28,6 @@ REPEATS = 5
 APPEND_SECONDS = 1.5
 
 QUERIES = (
-    "",
     "by=nobody",
     "contains=req-0012345",
     "contains=needle",
@@ -96,6 +96,7 @@ def _append_delays_ms(client: Client, url: str, query: str) -> list[float]:
 
 
 def main() -> None:
+    queries = ["", *(sys.argv[1:] or QUERIES)]
     with (
         tempfile.TemporaryDirectory() as directory,
         ProcessCluster(Path(directory), secondaries=0) as cluster,
@@ -106,10 +107,10 @@ def main() -> None:
         for first in range(0, ENTRY_COUNT, BATCH_ENTRIES):
             client.append_many([_record(random, first + n) for n in range(BATCH_ENTRIES)])
         cpu_s = {
-            query: min(_read_cpu_s(url, pid, query) for _ in range(REPEATS)) for query in QUERIES
+            query: min(_read_cpu_s(url, pid, query) for _ in range(REPEATS)) for query in queries
         }
         print(f"{'query':30}{'CPU ms':>8}{'rate':>7}{'append p50 ms':>15}{'p99 ms':>8}")
-        for query in QUERIES:
+        for query in queries:
             delays = _append_delays_ms(client, url, query)
             print(
                 f"{query or 'the whole log':30}{1000 * cpu_s[query]:8.0f}"

@@ -16,7 +16,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache, lru_cache
 from itertools import takewhile
-from os.path import commonprefix
 from typing import Final, NoReturn, TypeAlias
 
 from replog.storage.format import encode_message
@@ -140,11 +139,16 @@ def escape_patterns(text: str, *, ignores_case: bool) -> Mapping[bytes, re.Patte
     if len(branches) > ESCAPE_BRANCHES_MAX:
         patterns["\\u"] = r"\\\\u"
     elif branches:  # Backslashes are too frequent in stored JSON to be a fast start of a pattern.
-        shared_digits = "".join(takewhile(str.isdigit, commonprefix([*last_digits])))
-        patterns[f"u{shared_digits}"] = f"u(?:{'|'.join(branches)})"
+        patterns[f"u{_shared_digits(last_digits)}"] = f"u(?:{'|'.join(branches)})"
     if short := "".join(_SHORT_ESCAPES.get(character, "") for character in sorted(characters)):
         patterns["\\\\"] = rf"\\\\[{re.escape(short)}]"
     return {part.encode(): re.compile(pattern.encode()) for part, pattern in patterns.items()}
+
+
+def _shared_digits(numbers: Iterable[str]) -> str:
+    """Return the digits with which all `numbers` start, up to a letter, whose case can vary."""
+    columns = ("".join({*column}) for column in zip(*numbers, strict=True))
+    return "".join(takewhile(lambda digits: len(digits) == 1 and digits.isdigit(), columns))
 
 
 def _any_digit(digits: str) -> str:
