@@ -85,6 +85,16 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
 
+      - alert: ReplogIngestLoss
+        expr: >-
+          increase(replog_refused_ingest_requests_total[15m])
+          + increase(replog_malformed_records_total[15m])
+          + increase(replog_truncated_records_total[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has refused or altered ingested records"
+
       # Send these to the notary's operator, not to the nodes' administrators. The job is `notary`.
       - alert: ReplogNotaryForked
         expr: replog_notary_forked > 0

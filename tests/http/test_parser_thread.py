@@ -66,6 +66,7 @@ PARSERS = {
     "ingested array": ingest(SERIES),
     "ingested text": ingest(repeat(b"", b"line\n", b""), "text/plain"),
     "ingested empty lines": ingest(repeat(b"", b"\n", b""), "text/plain"),
+    "malformed lines": ingest(repeat(b"", b"[1,nan]\n", b"", 20_000), "application/x-ndjson"),
     "concatenated values": ingest(repeat(b"", b"[[1],2] ", b"")),
     "lone surrogates": ingest(repeat(b"[", b'"\\ud83d",', b"0]")),
     "split": ingest(b'{"a":%b}' % SERIES, split="a"),

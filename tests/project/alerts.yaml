@@ -285,3 +285,37 @@ tests:
             exp_annotations: {summary: "The outbox relay behind is down, blocked or far behind"}
           - exp_labels: {job: outbox, instance: exiting, severity: warning}
             exp_annotations: {summary: "The outbox relay exiting is down, blocked or far behind"}
+
+  - name: ingested records are refused, malformed or truncated
+    interval: 1m
+    input_series:
+      - series: replog_refused_ingest_requests_total{instance="refused"}
+        values: 0x4 1x25
+      - series: replog_malformed_records_total{instance="refused"}
+        values: 0x30
+      - series: replog_truncated_records_total{instance="refused"}
+        values: 0x30
+      - series: replog_refused_ingest_requests_total{instance="malformed"}
+        values: 0x30
+      - series: replog_malformed_records_total{instance="malformed"}
+        values: 0x4 1x25
+      - series: replog_truncated_records_total{instance="malformed"}
+        values: 0x30
+      - series: replog_refused_ingest_requests_total{instance="truncated"}
+        values: 0x30
+      - series: replog_malformed_records_total{instance="truncated"}
+        values: 0x30
+      - series: replog_truncated_records_total{instance="truncated"}
+        values: 0x4 1x25
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ReplogIngestLoss}
+      - eval_time: 6m
+        alertname: ReplogIngestLoss
+        exp_alerts:
+          - exp_labels: {instance: refused, severity: warning}
+            exp_annotations: {summary: refused has refused or altered ingested records}
+          - exp_labels: {instance: malformed, severity: warning}
+            exp_annotations: {summary: malformed has refused or altered ingested records}
+          - exp_labels: {instance: truncated, severity: warning}
+            exp_annotations: {summary: truncated has refused or altered ingested records}
+      - {eval_time: 25m, alertname: ReplogIngestLoss}

@@ -131,11 +131,16 @@ class _Upload:
 
 
 async def read_body(
-    receive: Receive, fields: Mapping[bytes, bytes], size_max: int, *, budget: BodyBudget
+    receive: Receive,
+    fields: Mapping[bytes, bytes],
+    size_max: int,
+    *,
+    budget: BodyBudget,
+    is_text: bool = True,
 ) -> bytes:
     """Return the complete body, charged to `budget`. The caller must release that many bytes.
 
-    A leading byte order mark is removed.
+    If `is_text`, a leading byte order mark is removed.
 
     Raises:
         HttpError: too-large as soon as that is known, or overloaded; nothing is counted.
@@ -148,7 +153,7 @@ async def read_body(
         budget.reserve(len(body))
     else:
         await budget.read_rest(receive, body, size_max)
-    if body.startswith(BYTE_ORDER_MARK):
+    if is_text and body.startswith(BYTE_ORDER_MARK):
         budget.release(len(BYTE_ORDER_MARK))
         del body[: len(BYTE_ORDER_MARK)]
     return bytes(body)

@@ -1,7 +1,9 @@
 """The route that stores what log shippers and webhook senders send.
 
-route      `POST /ingest/TOPIC`; start here
-body       turns a request body into batches of messages
-json_text  splits JSON text into values without decoding them
-otlp       converts OTLP log records
+route           `POST /ingest/TOPIC`; start here
+body            turns a request body into batches of messages
+json_text       splits JSON text into values without decoding them
+event_headers   stores the headers of a CloudEvent or a webhook with its body
+otlp            converts OTLP log records
+otlp_responses  encodes OTLP's responses
 """

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 import msgspec
+from msgspec.json import encode
 
 from replog.http.json_pieces import compact, mask_escapes, shift_offset
 from replog.http.parser_thread import checkpoint, with_checkpoints
@@ -33,6 +34,7 @@ The repetition is bounded, because the thread holds the GIL for as long as one m
 """
 _DEPTH_CHANGE_BY_BRACKET = {ord("["): 1, ord("{"): 1, ord("]"): -1, ord("}"): -1}
 
+TEXT_CHUNK_CHARS = 256 * 1024
 _CHUNK_BYTES = 64 * 1024
 _TEXT_ESCAPES = {0xDC00 + byte: rf"\x{byte:x}" for byte in range(128, 256)}
 _JSON_ESCAPES = {code: "\\" + escape for code, escape in _TEXT_ESCAPES.items()}
@@ -132,3 +134,14 @@ def _split_by_brackets(
                 end = token.end()
                 break
         yield slice(start, end)
+
+
+def encode_text(text: str) -> bytes:
+    """Encode a JSON string, in chunks if it is long."""
+    if len(text) <= TEXT_CHUNK_CHARS:
+        return encode(text)
+    chunks = []
+    for start in range(0, len(text), TEXT_CHUNK_CHARS):
+        chunks.append(encode(text[start : start + TEXT_CHUNK_CHARS])[1:-1])
+        checkpoint()
+    return b"".join([b'"', *chunks, b'"'])

@@ -10,6 +10,7 @@ import re
 import struct
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import product
@@ -21,7 +22,12 @@ from msgspec.json import encode
 
 from replog.http.json_pieces import compact, decode_string
 from replog.http.parser_thread import checkpoint
-from replog.http.routes.ingest.json_text import array_elements, escape_invalid_utf8
+from replog.http.routes.ingest.json_text import (
+    TEXT_CHUNK_CHARS,
+    array_elements,
+    encode_text,
+    escape_invalid_utf8,
+)
 
 T = TypeVar("T")
 
@@ -31,7 +37,6 @@ _DEPTH_MAX: Final = 100
 _NESTED_COPY_BYTES_MAX: Final = 32 * 1024 * 1024
 """The limit on a value's size times its depth, because each level of nesting copies the value."""
 
-_TEXT_CHUNK_CHARS: Final = 256 * 1024
 _PROTOBUF_BYTES_PER_CHECKPOINT: Final = 128
 
 _FIELD_NUMBERS: Final = {
@@ -39,12 +44,14 @@ _FIELD_NUMBERS: Final = {
     "timeUnixNano": 1, "severityNumber": 2, "severityText": 3, "body": 5, "traceId": 9,
     "spanId": 10, "observedTimeUnixNano": 11, "eventName": 12, "key": 1, "value": 2, "values": 1,
     "stringValue": 1, "boolValue": 2, "intValue": 3, "doubleValue": 4, "arrayValue": 5,
-    "kvlistValue": 6, "bytesValue": 7, "attributes": 1,
+    "kvlistValue": 6, "bytesValue": 7, "attributes": 1, "version": 2,
+    "droppedAttributesCount": 7,
 }  # fmt: skip
 """The numbers of the fields that are read, by their names in JSON (opentelemetry-proto)."""
 _FIELD_NUMBER_MAX: Final = max(_FIELD_NUMBERS.values())
 _RECORD_ATTRIBUTES_FIELD_NUMBER: Final = 6
 """The protobuf field number of `attributes` in a log record. In a resource, the number is 1."""
+_SCOPE_ATTRIBUTES_FIELD_NUMBER: Final = 3
 
 _VALUE_FIELDS: Final = tuple(name for name in _FIELD_NUMBERS if name.endswith("Value"))
 _NON_FINITE_SPELLINGS: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
@@ -52,11 +59,19 @@ _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 _WIRE_TYPES: Final = {"boolValue": _VARINT, "intValue": _VARINT, "doubleValue": _FIXED64}
 
 
+@dataclass(frozen=True, slots=True)
+class RejectedRecord:
+    """A log record with an invalid value. The other records of its request are still stored."""
+
+    cause: str
+
+
 class _OtlpMessage(Protocol):
     """An OTLP message in protobuf or JSON. A missing field has its protobuf default value."""
 
     size: int
 
+    def is_span_or_metric(self) -> bool: ...
     def has(self, name: str) -> bool: ...
     def submessage(self, name: str) -> Self: ...
     def repeated(self, name: str, number: int | None = None, /) -> Iterator[Self]: ...
@@ -100,6 +115,10 @@ class _ProtobufMessage:
         return self._last_value_by_tag.get(_FIELD_NUMBERS[name] << 3 | wire_type) or memoryview(
             default
         )
+
+    def is_span_or_metric(self) -> bool:
+        # All exports are framed alike. Field 1 is a number only in a log record.
+        return 1 << 3 | _BYTES in self._last_value_by_tag
 
     def has(self, name: str) -> bool:
         return _FIELD_NUMBERS[name] << 3 | _WIRE_TYPES.get(name, _BYTES) in self._last_value_by_tag
@@ -145,7 +164,7 @@ _CORRECT_NAMES: Final = {
     **{
         re.sub("(?=[A-Z])", "_", name).lower(): name
         for name in _FIELD_NUMBERS
-        if not name.islower()
+        if not name.islower() and name != "droppedAttributesCount"
     },
     "instrumentationLibraryLogs": "scopeLogs",
     "instrumentation_library_logs": "scopeLogs",
@@ -211,6 +230,9 @@ class _JsonMessage:
         except (msgspec.ValidationError, ValueError) as error:
             raise ValueError(f"the field {name} is invalid: {error}") from error
 
+    def is_span_or_metric(self) -> bool:
+        return False  # In JSON, those are not inside `resourceLogs`.
+
     def has(self, name: str) -> bool:
         return bool(getattr(self._fields, name) != _NULL)
 
@@ -245,7 +267,7 @@ class _JsonMessage:
         return b64decode(text, validate=True).hex() if text.endswith("=") else text.lower()
 
 
-def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
+def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes | RejectedRecord]:
     """Yield each log record with its scope and resource.
 
     Raises:
@@ -260,41 +282,53 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
     for resource_logs in request.repeated("resourceLogs"):
         resource = _encode_key_values(resource_logs.submessage("resource").repeated("attributes"))
         for scope_logs in resource_logs.repeated("scopeLogs"):
-            scope = scope_logs.submessage("scope").text("name")
+            shared = _shared_fields(scope_logs.submessage("scope"), resource)
             for index, record in enumerate(scope_logs.repeated("logRecords")):
                 unread_lists -= index == 0
-                fields: dict[str, object] = {
-                    "time": _format_time(record.nanoseconds("timeUnixNano")),
-                    "observed_time": _format_time(record.nanoseconds("observedTimeUnixNano")),
-                    "severity": record.text("severityText"),
-                    "severity_number": record.integer("severityNumber"),
-                    "event": record.text("eventName"),
-                    "body": _raw_json_unless_empty(
-                        b"null", _encode_any_value(record.submessage("body"), 0)
-                    ),
-                    "attributes": _raw_json_unless_empty(
-                        b"{}",
-                        _encode_key_values(
-                            record.repeated("attributes", _RECORD_ATTRIBUTES_FIELD_NUMBER)
-                        ),
-                    ),
-                    "trace_id": record.binary("traceId", bytes.hex),
-                    "span_id": record.binary("spanId", bytes.hex),
-                    "scope": scope,
-                    "resource": _raw_json_unless_empty(b"{}", resource),
-                }
-                if record.size + len(scope) > _TEXT_CHUNK_CHARS:
-                    fields = {
-                        name: _encode_if_text(value) for name, value in fields.items() if value
-                    }
-                checkpoint()
-                yield encode({name: value for name, value in fields.items() if value})
+                if record.is_span_or_metric():
+                    raise ValueError("it holds traces or metrics, and this node stores only logs")
+                try:
+                    yield _encode_record(record, shared)
+                except (ValueError, msgspec.ValidationError) as error:
+                    yield RejectedRecord(str(error)[:200])
     if unread_lists > 0:  # Of a repeated JSON field, the parser keeps only the last value.
         raise ValueError("a field with log records is repeated, or is not inside scopeLogs")
 
 
+def _shared_fields(scope: _OtlpMessage, resource: bytes) -> dict[str, object]:
+    """Return the fields that all records of a scope have in common."""
+    attributes = _encode_key_values(scope.repeated("attributes", _SCOPE_ATTRIBUTES_FIELD_NUMBER))
+    return {
+        "scope": _raw_json_unless_empty(b'""', encode_text(scope.text("name"))),
+        "scope_version": _raw_json_unless_empty(b'""', encode_text(scope.text("version"))),
+        "scope_attributes": _raw_json_unless_empty(b"{}", attributes),
+        "resource": _raw_json_unless_empty(b"{}", resource),
+    }
+
+
+def _encode_record(record: _OtlpMessage, shared: dict[str, object]) -> bytes:
+    attributes = _encode_key_values(record.repeated("attributes", _RECORD_ATTRIBUTES_FIELD_NUMBER))
+    fields: dict[str, object] = {
+        "time": _format_time(record.nanoseconds("timeUnixNano")),
+        "observed_time": _format_time(record.nanoseconds("observedTimeUnixNano")),
+        "severity": record.text("severityText"),
+        "severity_number": record.integer("severityNumber"),
+        "event": record.text("eventName"),
+        "body": _raw_json_unless_empty(b"null", _encode_any_value(record.submessage("body"), 0)),
+        "attributes": _raw_json_unless_empty(b"{}", attributes),
+        "dropped_attributes_count": record.integer("droppedAttributesCount"),
+        "trace_id": record.binary("traceId", bytes.hex),
+        "span_id": record.binary("spanId", bytes.hex),
+        **shared,
+    }
+    if record.size > TEXT_CHUNK_CHARS:
+        fields = {name: _encode_if_text(value) for name, value in fields.items() if value}
+    checkpoint()
+    return encode({name: value for name, value in fields.items() if value})
+
+
 def _encode_if_text(value: object) -> object:
-    return msgspec.Raw(_encode_text(value)) if isinstance(value, str) else value
+    return msgspec.Raw(encode_text(value)) if isinstance(value, str) else value
 
 
 def _raw_json_unless_empty(empty: bytes, value: bytes) -> msgspec.Raw | None:
@@ -319,7 +353,7 @@ def _encode_any_value(value: _OtlpMessage, depth: int) -> bytes:
         case "kvlistValue":
             return _encode_key_values(value.submessage(name).repeated("values"), depth + 1)
         case "stringValue":
-            return _encode_text(value.text(name))
+            return encode_text(value.text(name))
         case "boolValue":
             plain = bool(value.integer(name))
         case "intValue":
@@ -334,20 +368,9 @@ def _encode_any_value(value: _OtlpMessage, depth: int) -> bytes:
     return encode(plain)
 
 
-def _encode_text(text: str) -> bytes:
-    """Encode a JSON string, in chunks if it is long."""
-    if len(text) <= _TEXT_CHUNK_CHARS:
-        return encode(text)
-    chunks = []
-    for start in range(0, len(text), _TEXT_CHUNK_CHARS):
-        chunks.append(encode(text[start : start + _TEXT_CHUNK_CHARS])[1:-1])
-        checkpoint()
-    return b"".join([b'"', *chunks, b'"'])
-
-
 def _encode_key_values(pairs: Iterable[_OtlpMessage], depth: int = 0) -> bytes:
     fields = (
-        _encode_text(pair.text("key")) + b":" + _encode_any_value(pair.submessage("value"), depth)
+        encode_text(pair.text("key")) + b":" + _encode_any_value(pair.submessage("value"), depth)
         for pair in pairs
     )
     return b"{%b}" % _join_with_commas(fields)

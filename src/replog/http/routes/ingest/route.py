@@ -1,13 +1,15 @@
 """`POST /ingest/TOPIC`: store what log shippers and webhook senders send, in their own formats.
 
 Unlike `POST /logs`, this route never reads options from a record. Most senders drop a batch after
-a 4xx and retry after a 503, so every failure that a retry may cure is a 503.
+a 4xx and retry after a 503, so every failure that a retry may cure is a 503. Records that are
+stored but lack the write concern get a 202, because each retry would store another copy.
 """
 
 from __future__ import annotations
 
 import logging
 import re
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
@@ -20,7 +22,6 @@ import msgspec
 from msgspec import UNSET, UnsetType
 from starlette.types import Receive, Scope, Send
 
-from replog.core.text import BYTE_ORDER_MARK
 from replog.http.api_schema import (
     Parameter,
     Parameters,
@@ -48,11 +49,15 @@ from replog.http.responses import (
 from replog.http.routes.append.options import TOPIC_PARAMETER
 from replog.http.routes.append.route import AppendInProgress, AppendRoute, ResponseCallback
 from replog.http.routes.ingest.body import (
-    PROTOBUF_MEDIA_TYPE,
     Delivery,
     IngestBatch,
     inflate,
     parse_batches,
+)
+from replog.http.routes.ingest.otlp_responses import (
+    PROTOBUF_MEDIA_TYPE,
+    export_response,
+    status_response,
 )
 from replog.http.routing import AsgiHandler, Route
 from replog.http.server.parser import RequestHead
@@ -62,10 +67,24 @@ from replog.tokens import Right, TokenIdentity
 log = logging.getLogger("replog.http")
 
 OTLP_SUFFIX: Final = "/v1/logs"
+_OTLP_PATH: Final = re.compile(r"/v1(development)?/(logs|traces|metrics|profiles)/*$")
+_OTHER_PROTOCOL_PATH: Final = re.compile(
+    r"/(_bulk|loki/api/v1/push|services/collector(/event|/raw)?|api/v[12]/(spans|write))$"
+)
+"""What the clients of Elasticsearch, Loki, Splunk, Zipkin and Prometheus add to a base URL."""
 
 APPEND_TIMEOUT_S: Final = 8.0
 """The timeout of each append. It is below the 10 s after which OTLP exporters and GitHub give up.
 """
+
+DEGRADED_TIMEOUT_S: Final = 2.0
+"""The timeout after an append has missed its write concern, until one meets it again.
+
+Most shippers send one request at a time, so they would fall behind while a node is down.
+"""
+
+_PARSER_SIZE_CLASSES: Final = (64 * 1024, 1024 * 1024)
+"""Bodies up to each of these sizes have their own thread, and never wait for larger ones."""
 
 INLINE_PARSE_SEPARATORS_MAX: Final = 1000
 """Even a small body goes to the thread if it has more commas and newlines: each may begin a
@@ -101,9 +120,12 @@ _PARAMETERS = Parameters(_TOPIC_PARAMETER, _SPLIT_PARAMETER, _DEDUPE_PARAMETER, 
 
 
 class Ingested(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """All records are committed."""
+    """All records are stored."""
 
-    status: Annotated[Literal["success"], field_doc("Always `success`.")]
+    status: Annotated[
+        Literal["success", "pending"],
+        field_doc("`pending` if the records are not yet on the default number of nodes."),
+    ]
     count: Annotated[int, field_doc("The number of records.")]
     first: Annotated[int | UnsetType, field_doc("The id of the first entry, if there is one.")] = (
         UNSET
@@ -113,6 +135,10 @@ class Ingested(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     )
     truncated: Annotated[
         int | UnsetType, field_doc("How many records exceeded the message limit, if any did.")
+    ] = UNSET
+    malformed: Annotated[
+        int | UnsetType,
+        field_doc("How many lines were stored as text because they are not JSON, if any were."),
     ] = UNSET
 
 
@@ -129,40 +155,62 @@ class _AppendResponse(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class _IngestProgress:
-    """Counts the records of one ingestion request that have been committed so far."""
+    """Counts the records of one ingestion request that have been stored so far."""
 
     delivery: Delivery
     first: int = 0
     last: int = 0
     count: int = 0
     truncated: int = 0
+    malformed: int = 0
+    rejected: int = 0
+    rejection_cause: str = ""
+    is_pending: bool = False
 
     def add(self, batch: IngestBatch, response: CompleteResponse) -> CompleteResponse | None:
         """Count an appended batch. If the append failed, return the error response instead."""
         result = msgspec.json.decode(response.body, type=_AppendResponse)
         name = problem_name(response)
-        if name == "idempotency-key-reused" and self.delivery.is_binary_cloud_event:
-            # The same CloudEvent was redelivered with different headers, and is already stored.
+        if name == "idempotency-key-reused" and self.delivery.stores_headers:
+            # The same event was redelivered with different headers, and is already stored.
             result = _AppendResponse(result.id, result.id)
-        elif response.status != 200:
+        elif response.status not in (200, 202):
             return _failure_response(response, name, result.detail, stored_count=self.count)
         elif result.log is not None:
             result = _AppendResponse(result.log.id, result.log.id)
         self.first, self.last = self.first or result.first, result.last
         self.count += len(batch.messages)
         self.truncated += batch.truncated
+        self.malformed += batch.malformed
+        self.rejected += batch.rejected
+        self.rejection_cause = self.rejection_cause or batch.rejection_cause
+        self.is_pending |= response.status == 202
         return None
 
+    def warning(self) -> str:
+        """Describe the records that are not stored as they were sent, or return ""."""
+        counts = {
+            "oversized records were truncated": self.truncated,
+            "lines are not valid JSON and were stored as text": self.malformed,
+            f"invalid records were rejected ({self.rejection_cause})": self.rejected,
+        }
+        return "; ".join(f"{count} {text}" for text, count in counts.items() if count)
+
     def success_response(self) -> CompleteResponse:
-        if not self.delivery.is_otlp:
-            optional = self.first or UNSET, self.last or UNSET, self.truncated or UNSET
-            header = JSON_HEADER
-            body = msgspec.json.encode(Ingested("success", self.count, *optional))
-        elif self.delivery.is_json:
-            header, body = JSON_HEADER, b"{}"
-        else:
-            header, body = (b"content-type", PROTOBUF_MEDIA_TYPE.encode()), b""
-        return CompleteResponse(200, [header, (b"content-length", b"%d" % len(body))], body)
+        status = 202 if self.is_pending else 200
+        if self.delivery.is_otlp:
+            is_json = self.delivery.is_json
+            return export_response(status, self.rejected, self.warning(), is_json=is_json)
+        ingested = Ingested(
+            "pending" if self.is_pending else "success",
+            self.count,
+            first=self.first or UNSET,
+            last=self.last or UNSET,
+            truncated=self.truncated or UNSET,
+            malformed=self.malformed or UNSET,
+        )
+        body = msgspec.json.encode(ingested)
+        return CompleteResponse(status, [JSON_HEADER, (b"content-length", b"%d" % len(body))], body)
 
 
 class IngestRoute:
@@ -173,8 +221,11 @@ class IngestRoute:
         self._limits = limits
         self._access = access
         self._inline_bytes_max = min(SMALL_BYTES_MAX, limits.batch_body_bytes_max)
-        self._parser = ParserThread("replog-ingest")
-        self.truncated_records = 0
+        self._parsers = [
+            ParserThread("replog-ingest") for _ in range(len(_PARSER_SIZE_CLASSES) + 1)
+        ]
+        self._is_degraded = False
+        self.truncated_records = self.malformed_records = self.refused_requests = 0
 
     def routes(self) -> list[Route]:
         handler = AsgiHandler(self.serve)
@@ -190,15 +241,21 @@ class IngestRoute:
             delivery = _parse_delivery(head.raw_path, head.query, head.fields)
             if delivery.encoding != "identity":
                 return None
-            batches = self._parse_inline(body.removeprefix(BYTE_ORDER_MARK), delivery)
+            batches = self._parse_inline(body, delivery)
             if batches and len(batches) == 1 and not (batch := batches[0]).truncated:
                 progress = _IngestProgress(delivery)
+
+                def respond(response: CompleteResponse) -> None:
+                    self._is_degraded = response.status == 202
+                    if (failure := progress.add(batch, response)) is None:
+                        on_response(progress.success_response())
+                    else:
+                        on_response(self.report_error(failure, head.path, head.fields))
+
                 return self._appends.begin_parsed_request(
-                    _append_request(batch, delivery, self._limits),
+                    self._append_request(batch, progress),
                     batch.size,
-                    lambda response: on_response(
-                        progress.add(batch, response) or progress.success_response()
-                    ),
+                    respond,
                     self._access.author(head.fields),
                     may_forward=can_forward(head.fields),
                 )
@@ -211,9 +268,23 @@ class IngestRoute:
             problem = error.problem
             self._appends.record_refusal(scope, problem)
             if problem.status == 503:
-                error.problem = replace(problem, kind=_as_service_unavailable(problem.kind))
-            raise
+                problem = replace(problem, kind=_as_service_unavailable(problem.kind))
+            response = problem_response(problem)
+        if response.status >= 400:
+            response = self.report_error(response, scope["path"], dict(scope["headers"]))
         await send_response(send, response.status, response.headers, response.body)
+
+    def report_error(
+        self, problem: CompleteResponse, path: str, fields: Mapping[bytes, bytes]
+    ) -> CompleteResponse:
+        """Count an error response, and return it in the format that the sender can read."""
+        is_challenge = problem.status == 401 and b"authorization" not in fields
+        if problem.status < 500 and not is_challenge:
+            self.refused_requests += 1
+        media_type = _media_type(fields)
+        if _OTLP_PATH.search(path) and media_type in (PROTOBUF_MEDIA_TYPE, "application/json"):
+            return status_response(problem, is_json=media_type != PROTOBUF_MEDIA_TYPE)
+        return problem
 
     async def _ingest(self, scope: Scope, receive: Receive) -> CompleteResponse:
         delivery = _parse_delivery(scope["raw_path"], scope["query_string"], dict(scope["headers"]))
@@ -227,36 +298,42 @@ class IngestRoute:
                 batch = batches.popleft()
                 # The limit on waiting appends now covers the batch, so it leaves the body budget.
                 self._appends.body_budget.release(batch.size)
-                response = await self._append(batch, delivery, author)
+                response = await self._append(batch, progress, author)
                 if (failure := progress.add(batch, response)) is not None:
                     return failure
         finally:
             self._appends.body_budget.release(sum(batch.size for batch in batches))
-            if truncated := progress.truncated:
-                self.truncated_records += truncated
-                log.warning("truncated %d oversized records of topic %s", truncated, delivery.topic)
+            self.truncated_records += progress.truncated
+            self.malformed_records += progress.malformed + progress.rejected
+            if warning := progress.warning():
+                log.warning("ingestion into topic %s: %s", delivery.topic, warning)
         return progress.success_response()
 
     async def _read_batches(self, receive: Receive, delivery: Delivery) -> deque[IngestBatch]:
         """Read and parse the body. The caller must release each batch from the body budget."""
         budget, size_max = self._appends.body_budget, self._limits.batch_body_bytes_max
-        body = await read_body(receive, delivery.fields, size_max, budget=budget)
+        body = await read_body(receive, delivery.fields, size_max, budget=budget, is_text=False)
         if delivery.encoding != "identity":
             size = len(body)
             try:
-                body = await self._parser.run(partial(inflate, body, delivery.encoding, size_max))
+                body = await self._parser_for(body).run(
+                    partial(inflate, body, delivery.encoding, size_max)
+                )
             finally:
                 budget.release(size)
             budget.reserve(len(body))
         try:
             if (batches := self._parse_inline(body, delivery)) is None:
-                batches = await self._parser.run(
+                batches = await self._parser_for(body).run(
                     partial(parse_batches, body, delivery, self._limits)
                 )
         finally:
             budget.release(len(body))
         budget.reserve(sum(batch.size for batch in batches))
         return deque(batches)
+
+    def _parser_for(self, body: bytes) -> ParserThread:
+        return self._parsers[bisect_left(_PARSER_SIZE_CLASSES, len(body))]
 
     def _parse_inline(self, body: bytes, delivery: Delivery) -> list[IngestBatch] | None:
         """Parse a small body on the event loop. Return None to leave it to the parser thread."""
@@ -268,19 +345,22 @@ class IngestRoute:
         return None
 
     async def _append(
-        self, batch: IngestBatch, delivery: Delivery, author: TokenIdentity
+        self, batch: IngestBatch, progress: _IngestProgress, author: TokenIdentity
     ) -> CompleteResponse:
         node = self._appends.node
-        may_forward = can_forward(delivery.fields)
+        may_forward = can_forward(progress.delivery.fields)
         is_forwardable = may_forward and (node.has_failover or node.master_url is not None)
-        request = _append_request(batch, delivery, self._limits)
+        request = self._append_request(batch, progress)
         if node.role is Role.MASTER or is_forwardable:
             try:
-                return await self._appends.submit(
+                response = await self._appends.submit(
                     request, batch.size, author, may_forward=may_forward
                 )
             except HttpError as error:
                 problem = error.problem
+            else:
+                self._is_degraded = progress.is_pending or response.status == 202
+                return response
         else:
             problem = ProblemDetails(
                 PROBLEMS["not-ready"],
@@ -290,39 +370,66 @@ class IngestRoute:
         self._appends.outcomes[problem.kind.name] += 1
         return problem_response(problem)
 
+    def _append_request(self, batch: IngestBatch, progress: _IngestProgress) -> AppendRequest:
+        count, size = len(batch.messages), batch.size + ENTRY_LOG_OVERHEAD_BYTES
+        request = AppendRequest(
+            tuple(batch.messages),
+            concern=None,
+            timeout_s=DEGRADED_TIMEOUT_S if self._is_degraded else APPEND_TIMEOUT_S,
+            keys=() if batch.key is None else expand_batch_key(batch.key, count),
+            # One record may exceed the limit of a batch. The master then accepts it only alone.
+            is_batch=count > 1 or size <= self._limits.batch_body_bytes_max,
+            topics=(progress.delivery.topic,) * count,
+        )
+        if not progress.is_pending:
+            return request
+        # The response is already a 202. If every further batch waited for the missing nodes, the
+        # sender would time out and send all of them again.
+        return msgspec.structs.replace(
+            request,
+            concern="majority" if self._appends.node.has_failover else 1,
+            timeout_s=APPEND_TIMEOUT_S,
+        )
+
+
+def _media_type(fields: Mapping[bytes, bytes]) -> str:
+    return fields.get(b"content-type", b"").partition(b";")[0].strip().lower().decode("latin-1")
+
+
+def _parse_topic(path: str) -> str:
+    """Return the topic in a path. Refuse one that a sender's own suffix or a typo has produced."""
+    rest = path.removesuffix(OTLP_SUFFIX)[len(INGEST_PATH) - 1 :].rstrip("/")
+    topic = rest.lstrip("/")
+    if not topic:
+        detail = f"The path must name a topic, as in {INGEST_PATH}audit."
+    elif suffix := _OTLP_PATH.search(rest) or _OTHER_PROTOCOL_PATH.search(rest):
+        detail = (
+            f"The topic would end in {suffix[0]}. This node stores only logs: send JSON or text to "
+            f"{INGEST_PATH}TOPIC, or OTLP logs to {INGEST_PATH}TOPIC{OTLP_SUFFIX}."
+        )
+    elif "//" in topic:
+        detail = "The topic contains two slashes in a row. Remove one of them from the URL."
+    else:
+        return _TOPIC_PARAMETER.parse_or_raise(topic)
+    raise http_error("bad-parameter", detail, parameter=_TOPIC_PARAMETER.name)
+
 
 def _parse_delivery(raw_path: bytes, query: bytes, fields: Mapping[bytes, bytes]) -> Delivery:
     """Parse a request's path, query and headers. Raise HttpError if they are invalid."""
-    path = unquote(raw_path, errors="surrogateescape")  # Topic validation rejects surrogates.
-    topic = path.removesuffix(OTLP_SUFFIX)[len(INGEST_PATH) :]
-    if not topic:
-        detail = f"The path must name a topic, as in {INGEST_PATH}audit."
-        raise http_error("bad-parameter", detail, parameter=_TOPIC_PARAMETER.name)
+    # Topic validation rejects surrogates.
+    path = unquote(raw_path, errors="surrogateescape").rstrip("/")
+    topic = _parse_topic(path)
     params = _PARAMETERS.parse(query)
-    media_type = fields.get(b"content-type", b"").partition(b";")[0]
     delivery = Delivery(
-        topic=_TOPIC_PARAMETER.parse_or_raise(topic),
+        topic=topic,
         is_otlp=path.endswith(OTLP_SUFFIX),
         split=_SPLIT_PARAMETER(params),
         deduplicates_by_body=_DEDUPE_PARAMETER(params) is not None,
-        media_type=media_type.strip().lower().decode("latin-1"),
+        media_type=_media_type(fields),
         fields=fields,
     )
     delivery.check_format()
     return delivery
-
-
-def _append_request(batch: IngestBatch, delivery: Delivery, limits: Limits) -> AppendRequest:
-    count = len(batch.messages)
-    return AppendRequest(
-        tuple(batch.messages),
-        concern=None,
-        timeout_s=APPEND_TIMEOUT_S,
-        keys=() if batch.key is None else expand_batch_key(batch.key, count),
-        # One record may exceed the limit of a batch. The master then accepts it only on its own.
-        is_batch=count > 1 or batch.size + ENTRY_LOG_OVERHEAD_BYTES <= limits.batch_body_bytes_max,
-        topics=(delivery.topic,) * count,
-    )
 
 
 def _failure_response(
@@ -331,7 +438,6 @@ def _failure_response(
     """Return the response to an append that failed after `stored_count` records of the request."""
     if 400 <= response.status < 500 and name not in ("not-the-master", "ask-the-master"):
         return response
-    # A 202 response (write concern not met) has no problem type, so it becomes `outcome-unknown`.
     kind = PROBLEMS.get(name, PROBLEMS["outcome-unknown"])
     if kind.status < 500:
         kind = PROBLEMS["not-ready"]
@@ -374,11 +480,14 @@ INGEST_OPERATION = describe_operation(
     responses={
         **describe_responses(
             describe_json_response(
-                "All records are committed. An OTLP request gets an empty OTLP response instead "
-                "of this body.",
+                "All records are committed. An OTLP request gets OTLP's responses instead of "
+                "this body and of problem details.",
                 Ingested,
             ),
             *("malformed-json", "malformed-text", "too-large", "unsupported-media-type"),
+        ),
+        202: describe_json_response(
+            "All records are stored, but not yet on enough nodes. Do not send them again.", Ingested
         ),
         503: describe_problem_response(
             [_as_service_unavailable(PROBLEMS[name]) for name in _TRANSIENT_PROBLEMS]
