@@ -129,6 +129,7 @@ def test_open_local_node_serves_browsers_only_under_its_own_host_names(host, is_
         heads.parse(b"\r\n".join([b"GET /logs HTTP/1.1", b"Host: " + host, header, b"", b""]))
 
     parse_with(b"User-Agent: curl/8")
-    for header in (b"Accept-Language: de", b"Sec-Fetch-Site: same-origin", b"Origin: http://x"):
+    parse_with(b"Accept-Language: *\r\nSec-Fetch-Mode: cors")  # Node's `fetch`
+    for header in (b"Accept-Language: *", b"Sec-Fetch-Site: same-origin", b"Origin: http://x"):
         with nullcontext() if is_own else pytest.raises(HttpError, match="not this node"):
             parse_with(header)

@@ -6,6 +6,7 @@ The senders get no proxy or exporter settings from the environment.
 import json
 import os
 import re
+import socket
 import subprocess
 import sys
 import urllib.request
@@ -14,6 +15,7 @@ from contextlib import contextmanager, suppress
 from urllib.error import HTTPError
 
 import pytest
+from google.rpc.status_pb2 import Status
 
 from replog.testing import LocalCluster, free_ports
 from tests.project.source import ROOT
@@ -24,6 +26,7 @@ GUIDE = (ROOT / "docs/guides/ingest.md").read_text()
 ROLES = {"node": "node", "admin": "admin", "shipper": "append", "narrow": "append:own-"}
 TOKENS = {name: f"test-token-of-{name}-0123456789" for name in ROLES}
 ENVIRONMENT = {"PATH": os.environ["PATH"]}
+SYSLOG_HEADER = "<165>1 2025-03-04T01:02:03-08:00 web1 shop 77 - - "
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -76,32 +79,63 @@ def running(directory, *command):
             process.kill()
 
 
-def test_python_logging_record_arrives_through_the_opentelemetry_sdk(urls):
-    script = settings("sh", urls) + 'exec "$0" -c "$1"'
-    command = ["sh", "-c", script, sys.executable, settings("python", urls)]
+def run_python_recipe(urls, topic, code=""):
+    script = settings("sh", urls).replace("/ingest/app", f"/ingest/{topic}") + 'exec "$0" -c "$1"'
+    command = ["sh", "-c", script, sys.executable, settings("python", urls) + code]
     subprocess.run(command, env=ENVIRONMENT, check=True, timeout=DEADLINE_S)
+
+
+@pytest.mark.slow
+def test_python_recipe_survives_a_burst_a_wrong_argument_and_invalid_text(urls):
+    code = (
+        'log.warning("%d", "x")\nfor n in range(5000): log.warning("caf\\udce9" if n == 9 else n)'
+    )
+    run_python_recipe(urls, "burst", code)
+    assert len(wait_for_records(urls, "burst", 5001)) == 5001
+
+
+def test_python_logging_record_arrives_through_the_opentelemetry_sdk(urls):
+    run_python_recipe(urls, "app")
     [record] = wait_for_records(urls, "app", 1)
     assert (record["body"], record["severity"]) == ("order 17 is late", "WARNING")
     assert (record["scope"], record["attributes"]["user"]) == ("orders", "u1")
     assert record["resource"]["service.name"] == "shop"
 
 
-@needs("syslog-ng")
-def test_syslog_ng_ships_every_line(urls, tmp_path):
-    lines = [f'line "{number}"' for number in range(200)]
-    (tmp_path / "input").write_text("".join(f"{line}\n" for line in lines))
-    (tmp_path / "conf").write_text(
+def running_syslog_ng(directory, urls):
+    """Run syslog-ng with the guide's destination, and ship the lines of the file `input`."""
+    (directory / "conf").write_text(
         "@version: 3.38\noptions { use-dns(no); dns-cache(no); };\n"
         + settings("conf", urls)
-        + f'log {{ source {{ file("{tmp_path}/input" flags(no-parse)); }};\n'
+        + f'log {{ source {{ file("{directory}/input" flags(syslog-protocol)); }};\n'
         + "  destination(d_replog); flags(flow-control); };\n"
     )
-    files = [f"--{name}={tmp_path}/{name}" for name in ("persist-file", "pidfile", "control")]
-    command = ["syslog-ng", "-F", "-e", "--no-caps", "-f", tmp_path / "conf", *files]
-    with running(tmp_path, *command) as output:
-        assert [
-            record["MESSAGE"] for record in wait_for_records(urls, "syslog", 200, output)
-        ] == lines
+    files = [f"--{name}={directory}/{name}" for name in ("persist-file", "pidfile", "control")]
+    return running(
+        directory, "syslog-ng", "-F", "-e", "--no-caps", "-f", directory / "conf", *files
+    )
+
+
+@needs("syslog-ng")
+def test_syslog_ng_ships_every_line_of_a_burst_with_its_time(urls, tmp_path):
+    lines = [f'line "{number}"' for number in range(200)]
+    burst = "".join(f"{SYSLOG_HEADER}{line}\n" for line in lines).encode()
+    (tmp_path / "input").write_bytes(burst + SYSLOG_HEADER.encode() + b"not UTF-8: \xff\n")
+    with running_syslog_ng(tmp_path, urls) as output:
+        *records, malformed = wait_for_records(urls, "syslog", 201, output)
+    assert [record["MESSAGE"] for record in records] == lines
+    assert records[0]["ISODATE"] == "2025-03-04T01:02:03-08:00"
+    assert "not UTF-8" in str(malformed)
+
+
+@pytest.mark.slow
+@needs("syslog-ng")
+def test_syslog_ng_moves_on_from_a_node_that_hangs(tmp_path):
+    (tmp_path / "input").write_text(f"{SYSLOG_HEADER}after\n")
+    with socket.create_server(("127.0.0.1", 0)) as hung, LocalCluster() as cluster:
+        urls = [f"http://127.0.0.1:{hung.getsockname()[1]}", *cluster.urls]
+        with running_syslog_ng(tmp_path, urls) as output:
+            wait_until(lambda: entries(urls, "syslog"), "the line arrives", explain=output)
 
 
 @needs("prometheus-alertmanager")
@@ -158,3 +192,37 @@ def test_redelivered_cloud_event_is_stored_once_even_with_a_new_trace(urls):
 def test_truncated_record_is_counted_in_the_metrics(urls):
     request(f"{urls[0]}/ingest/large", b'"%b"' % (b"x" * 1_100_000))
     assert b"\nreplog_truncated_records_total 1.0\n" in request(f"{urls[0]}/metrics")
+
+
+def test_client_that_waits_for_a_basic_challenge_can_log_in(urls):
+    passwords = urllib.request.HTTPPasswordMgrWithDefaultRealm()
+    passwords.add_password(None, urls[0], "x", TOKENS["shipper"])
+    handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPBasicAuthHandler(passwords)
+    opener = urllib.request.build_opener(*handlers)
+    # The body is large, so the challenge arrives during the upload.
+    opener.open(f"{urls[0]}/ingest/basic", b"{}".ljust(8_000_000), DEADLINE_S).close()
+    assert wait_for_records(urls, "basic", 1) == [{}]
+
+
+def test_otlp_exporter_with_an_unknown_token_gets_a_status_and_a_browser_no_basic_challenge(urls):
+    headers = {
+        "Content-Type": "application/x-protobuf",
+        "Authorization": "Bearer wrong",
+        "Origin": "null",
+    }
+    with pytest.raises(HTTPError) as refused:
+        OPENER.open(
+            urllib.request.Request(f"{urls[1]}/ingest/t/v1/logs", b"", headers), timeout=DEADLINE_S
+        )
+    with refused.value as response:
+        assert "token is unknown" in Status.FromString(response.read()).message
+        assert response.headers.get_all("WWW-Authenticate") == ['Bearer realm="replog"']
+    assert b"\nreplog_refused_ingest_requests_total 1.0\n" in request(f"{urls[1]}/metrics")
+
+
+def test_redelivered_webhook_is_stored_once_even_with_a_new_request_id(urls):
+    headers = {"X_Gitlab_Event": "Push Hook", "Idempotency_Key": "1"}
+    for url, uuid in zip(urls, "abc", strict=True):
+        request(f"{url}/ingest/gitlab", b"{}", "shipper", X_Gitlab_Webhook_UUID=uuid, **headers)
+    [record] = wait_for_records(urls, "gitlab", 1)
+    assert record["_headers"]["x-gitlab-event"] == "Push Hook"
