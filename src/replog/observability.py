@@ -29,17 +29,18 @@ class PlainFormatter(logging.Formatter):
     Example: `22:10:00.123 INFO    127.0.0.1:8000  link to http://127.0.0.1:8001 is up`
     """
 
-    def __init__(self, *, node: str, is_coloured: bool) -> None:
+    def __init__(self, *, node: str, is_coloured: bool, escape: str = "\x1b") -> None:
         super().__init__()
         self._node = node
         self._is_coloured = is_coloured
+        self._escape = escape
 
     def format(self, record: logging.LogRecord) -> str:
         clock = time.strftime("%H:%M:%S", time.localtime(record.created))
         level = f"{record.levelname:<7}"
         colour = _COLOURS.get(record.levelno)
         if self._is_coloured and colour:
-            level = f"\x1b[{colour}m{level}\x1b[0m"
+            level = f"{self._escape}[{colour}m{level}{self._escape}[0m"
         # The message may contain control characters from a client.
         logged_text = printable(record.getMessage())
         line = f"{clock}.{int(record.msecs):03d} {level} {self._node}  {logged_text}"
@@ -96,6 +97,7 @@ def set_up_logging(
     url: str,
     stream: TextIO | None = None,
     environment: Mapping[str, str] = os.environ,
+    escape: str = "\x1b",
 ) -> None:
     """Send this process's log records to `stream` (stderr by default), as plain text or JSON.
 
@@ -103,6 +105,7 @@ def set_up_logging(
 
     Args:
         node: the node's short name for plain lines. JSON lines have both `node` and `url`.
+        escape: the character that starts a colour on `stream`.
     """
     stream = sys.stderr if stream is None else stream
     handler = logging.StreamHandler(stream)
@@ -110,7 +113,7 @@ def set_up_logging(
         handler.setFormatter(JsonFormatter(node=node, url=url))
     else:
         coloured = stream.isatty() and not environment.get("NO_COLOR")
-        handler.setFormatter(PlainFormatter(node=node, is_coloured=coloured))
+        handler.setFormatter(PlainFormatter(node=node, is_coloured=coloured, escape=escape))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)

@@ -1,5 +1,6 @@
 """Client commands as processes: on a terminal, in a pipe, and stopped by Ctrl-C."""
 
+import io
 import json
 import os
 import pty
@@ -7,6 +8,9 @@ import signal
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
+from replog.cli.terminal import FilteredOutput, find_secrets
 from tests.cli import runner
 from tests.cli.scripted_node import ScriptedResponse
 from tests.support.cluster import clean_environment
@@ -25,13 +29,14 @@ def on_a_terminal(node, *arguments, given=Path(os.devnull), **variables):
     process = launch(
         words, clean_environment(variables), terminal, stdin=given, program=runner.__name__
     )
-    assert process.wait(DEADLINE_S) == 0
+    exit_code = process.wait(DEADLINE_S)
     os.write(theirs, END)
     shown = b""
     while not shown.endswith(END):
         shown += os.read(ours, 65536)
     os.close(theirs)
     os.close(ours)
+    assert exit_code == 0, shown.decode()
     return shown.removesuffix(END).decode().replace("\r\n", "\n")
 
 
@@ -158,3 +163,43 @@ def test_append_stores_all_lines_after_its_output_pipe_closes(node, tmp_path):
     command.stdout.close()
     node.release()
     assert (command.end(), len(node.requests)) == ((0, ""), 3)
+
+
+@pytest.mark.parametrize("output_format", ["table", "raw", "json", "jsonl"])
+def test_control_characters_in_an_entry_reach_a_terminal_as_text(node, output_format):
+    entries = [{"id": 1, "message": "a\x1b[2J\x9b\r\x07\u202eb"}]
+    node.health = [ScriptedResponse(b'{"role":"master","status":"ok","log_id":"log"}')] * 10
+    node.responses = [ScriptedResponse(json.dumps(entries[0]).encode() + b"\n\n")]
+    shown = on_a_terminal(node, "tail", "--from", "1", "--limit", "1", "-o", output_format)
+    assert "[2J" in shown
+    assert shown.replace("\t", "").replace("\n", "").isprintable()
+    if output_format == "jsonl":
+        assert json.loads(shown.splitlines()[0]) == entries[0]
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "http://x:secret-password@host:port", "http:/x:secret-password@host",
+        "x:secret-password@host", "http//secret-password@host", "http://x:secret-password",
+        "nats://x:a/secret-password\n@host", "postgres://host/db?password=secret-password",
+        "http://a:1,http://x:secret-password@b",
+    ],
+)  # fmt: skip
+def test_credentials_are_masked_however_a_message_quotes_a_url(url):
+    for masks in (find_secrets([f"--url={url}"], {}), find_secrets([], {"REPLOG_URL": url})):
+        shown = io.StringIO()
+        FilteredOutput(shown, masks, is_escaped=True).write(f"got {url} or {url!r}")
+        assert "got " in shown.getvalue()
+        assert "secret" not in shown.getvalue()
+
+
+def test_usage_error_shows_neither_a_password_nor_the_token(tmp_path):
+    token = "token-0123456789"
+    words = ["status", "--url", "not a URL", "http://x:secret@127.0.0.1:1", token]
+    environment = clean_environment({"REPLOG_TOKEN": token})
+    assert (
+        launch(words, environment, tmp_path / "output", program=runner.__name__).wait(DEADLINE_S)
+        == 2
+    )
+    assert "http://USER:PASSWORD@127.0.0.1:1 ***" in (tmp_path / "output").read_text()

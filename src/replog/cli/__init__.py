@@ -6,6 +6,7 @@ commands         one module for each command, or for a few related ones
 run              runs one node or a local cluster
 provisioning     the parts of `replog init` and `replog join`
 output           common options, tables and exit codes
+terminal         escapes control characters and masks credentials in all output
 node_client      the Python client, wrapped for commands
 node_health      fetches a node's health, and names its states
 status_table     the table of nodes behind `replog status` and `replog top`

@@ -7,6 +7,16 @@ import re
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 """The prefix that Windows programs write before UTF-8 text. It is not part of the text."""
 
+CREDENTIALS_PLACEHOLDER = "USER:PASSWORD"
+
+_CREDENTIALS = re.compile(
+    r"^[^/@]*//(.*)@"
+    r"|^\w+:/(.*)@"  # A slash is missing.
+    r"|^([^\s:/]*:\S*)@"  # The scheme is missing.
+    r"|^\w+://([^\s:/\[]*:(?!\d+(?:[/,;?#\s]|$))[^\s/]{12,})$",  # The host is missing.
+    re.DOTALL,
+)
+
 _NONZERO_TO_ONE = b"\0" + b"\1" * 255
 
 
@@ -32,9 +42,18 @@ def detect_wide_encoding(data: bytes) -> str | None:
     return "UTF-16LE" if min(zero_offsets) % 2 else "UTF-16BE"
 
 
+def url_credentials(text: str) -> str:
+    """Return the user name and password in a URL, even in a malformed one, or "" if it has none."""
+    match = _CREDENTIALS.search(text)
+    return "" if match is None else match[match.lastindex or 0]
+
+
 def mask_url_credentials(text: str) -> str:
     """Return a URL with its user name and password masked, so that it is safe to log."""
-    return re.sub("//.*@", "//USER:PASSWORD@", text)
+    if (match := _CREDENTIALS.search(text)) is None:
+        return text
+    start, end = match.span(match.lastindex or 0)
+    return text[:start] + CREDENTIALS_PLACEHOLDER + text[end:]
 
 
 def printable(text: str) -> str:
