@@ -19,7 +19,7 @@ POLICY = {
     Right.CONSUME: "POST /consumers/1, PUT /consumers/1, DELETE /consumers/1, "
     "POST /consumers/1/failed/1/retry, DELETE /consumers/1/failed/1",
     Right.MONITOR: "GET /, GET /health, GET /delay, GET /cluster, GET /members, GET /metrics, "
-    "GET /consumers, GET /consumers/1",
+    "GET /consumers, GET /consumers/1, GET /origins",
     Right.ADMIN: "PUT /delay, POST /members, DELETE /members, PUT /members/master, POST /trim",
     Right.NODE: "GET /replication",
 }
