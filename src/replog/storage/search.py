@@ -277,6 +277,7 @@ def _mask_of_escaped(lines: bytes, count: int, text: str, *, ignores_case: bool)
     words = sorted(_PLAIN_WORD_PATTERN.findall(text), key=len, reverse=True)
     for word in words[:PLAIN_WORDS_MAX]:
         if size := mask.count(1):
+            sleep(0)  # Each pass holds the GIL about as long as a whole search for literal text.
             candidates = _select_lines(lines, mask)
             literal = _mask_of_literal(candidates, size, word, ignores_case=ignores_case)
             escaped = _mask_of_escapes(candidates, size, word, ignores_case=ignores_case)
@@ -290,6 +291,7 @@ def _mask_of_escapes(lines: bytes, count: int, text: str, *, ignores_case: bool)
     if b"\\" in lines:
         for part, pattern in escape_patterns(text, ignores_case=ignores_case).items():
             if part in lines:
+                sleep(0)  # Let an append run before another pass over the lines.
                 mask = _union(mask, _mask_of_pattern(lines, count, pattern))
     return mask
 
