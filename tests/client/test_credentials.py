@@ -76,3 +76,12 @@ def test_error_for_an_invalid_url_hides_the_password():
 
 def test_blank_pasted_text_becomes_empty():
     assert strip_invisible(" \n\u200b") == ""
+
+
+@pytest.mark.parametrize(
+    "url", ["http://x:secret-password", "http://x:secret\n@host", "http://host?token=secret"]
+)
+def test_error_for_a_malformed_url_hides_its_credentials(url):
+    with pytest.raises(ValueError, match="expected a node URL") as refused:
+        normalize_urls(url)
+    assert "secret" not in str(refused.value)

@@ -13,7 +13,12 @@ from replog.client.arguments import to_plain_str
 
 DEFAULT_URL = "http://127.0.0.1:8000"
 
-_CREDENTIALS_PATTERN = re.compile(r"(?:(?<=//)|^(?!\w+://)).*@")
+_CREDENTIALS_PATTERN = re.compile(
+    r"(?:(?<=//)|^(?!\w+://)).*@"
+    r"|(?<=:)[^/:]{12,}$"  # a password without a host
+    r"|(?:(?<=token=)|(?<=password=))[^&]*",
+    re.DOTALL,
+)
 """Matches possible credentials in an invalid URL, so that error messages can hide them."""
 
 
