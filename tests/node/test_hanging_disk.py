@@ -61,7 +61,7 @@ async def test_idle_node_reports_a_hung_disk(nodes):
         await wait_for_hang_report(s1)
     finally:
         disk.hangs_at = ""
-    await s1.ready()
+    await until(lambda: s1.node.health().status == "no-master", "the hang is over")
 
 
 @WRITE_OR_SYNC

@@ -9,6 +9,7 @@ token_exchange  keeps the shared tokens equal on all nodes
 forwarding      forwards requests from a secondary to the master
 peer_client     the HTTP client for requests to other nodes
 local_client    a minimal client for nodes on this machine
+availability    refuses reads on a node that has no log yet
 limits          admission limits and deadlines (backpressure)
 body            receives a request body
 media_types     the format that a request declares for its body
