@@ -10,9 +10,11 @@ from pathlib import Path
 import pytest
 
 from replog import Client, ClientError
+from tests.support.certificates import Authority
 from tests.support.cluster import ProcessCluster, call, verify
 from tests.support.commands import running
 from tests.support.slow_disk import SlowDisk
+from tests.support.tools import needs
 from tests.support.waiting import DEADLINE_S, wait_until
 
 APPENDS_PER_PHASE = 10
@@ -142,3 +144,30 @@ def test_appends_in_progress_during_a_transfer_get_their_results(tmp_path: Path,
         assert stored == sorted(
             (each.json()["log"]["id"], text) for text, each in responses.items()
         )
+
+
+@pytest.mark.slow
+@needs("openssl")
+def test_requests_are_forwarded_over_tls_across_a_transfer(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    authority.certify("IP:127.0.0.1")
+    with (
+        ProcessCluster(tmp_path, failover=True, authority=authority) as cluster,
+        ThreadPoolExecutor(1) as threads,
+    ):
+        cluster.start_all().wait_voting()
+        old = cluster.current_master()
+        new, slow = (node for node in cluster.nodes if node != old)
+        assert cluster.request(new, "POST", "/logs?w=all", '{"message":"a"}').status_code == 200
+        cluster.request(slow, "PUT", "/delay", '{"seconds":60}').raise_for_status()
+        append = threads.submit(cluster.request, old, "POST", "/logs?w=all", '{"message":"b"}')
+        wait_until(
+            lambda: cluster.request(new, "GET", "/health").json()["last_id"] == 2,
+            "the next master has the append",
+        )
+        body = f'{{"node":"{cluster.url(new)}"}}'
+        cluster.request(slow, "PUT", "/members/master", body).raise_for_status()
+        cluster.request(slow, "PUT", "/delay", '{"seconds":0}').raise_for_status()
+        assert (append.result().status_code, append.result().json()["log"]["id"]) == (200, 2)
+        lease = cluster.request(old, "POST", "/consumers/billing", '{"holder":"a"}')
+        assert (lease.status_code, lease.headers["log-master"]) == (200, cluster.url(new))
