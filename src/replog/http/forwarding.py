@@ -61,6 +61,11 @@ RECENT_REQUEST_S: Final = 0.5
 A master that transfers its leadership responds sooner, which saves a repetition. The requests to a
 master that hangs are mostly older, so they do not wait.
 """
+SLOW_MASTER_GRACE_S: Final = 60.0
+"""With failover, how much longer than its timeout an attempt waits for a master that stays elected.
+
+Such a master is slow and not hung, and would make its own clients wait too.
+"""
 STOP_GRACE_S: Final = 0.1
 """How long a stopping node still waits for the master. It must respond before its server closes."""
 READ_TIMEOUT_S: Final = 1.0
@@ -185,7 +190,7 @@ class Forwarder:
             make_request: Returns what to send to the master. It is called for each attempt.
             serve_locally: Serves the request while this node is the master. It returns None if the
                 request must be tried again.
-            timeout_s: How long another node may take to respond to one attempt.
+            timeout_s: How long the request is repeated, and a fixed master may take to respond.
             is_repeatable: Whether the request has the same result if it is carried out twice.
                 Only such a request is repeated after an attempt with an unknown outcome.
 
@@ -195,6 +200,7 @@ class Forwarder:
         node, may_forward = self._node, can_forward(dict(scope["headers"]))
         timeout_s += _extra_election_s(node)
         budget = RetryBudget(node, asyncio.get_running_loop().time() + timeout_s)
+        attempt_s = timeout_s + (SLOW_MASTER_GRACE_S if node.has_failover else 0.0)
         unanswered: HttpError | None = None
         while await budget.wait_for_next_attempt():
             if node.role is Role.MASTER:
@@ -210,7 +216,7 @@ class Forwarder:
                 response = await self.send_to_master(
                     url,
                     make_request(),
-                    deadline=asyncio.get_running_loop().time() + timeout_s,
+                    deadline=asyncio.get_running_loop().time() + attempt_s,
                     is_repeatable=lambda: is_repeatable,
                 )
             except NoResponseError as error:

@@ -82,12 +82,17 @@ def unknown_id_refusal(
     return Refused(RefusalReason.UNKNOWN_ID, detail)
 
 
-def key_expired_refusal(after_id: EntryId) -> Refused:
-    """Return the refusal for a retry whose earlier attempt may be older than the key window."""
+def key_expired_refusal(after_id: EntryId, *, first_id: EntryId) -> Refused:
+    """Return the refusal for a retry whose earlier attempt may precede the known keys.
+
+    Args:
+        first_id: the oldest entry whose key is known. It tells the sender to stop retrying.
+    """
     return Refused(
         RefusalReason.KEY_EXPIRED,
         f"an earlier attempt may be stored after entry {after_id}, and the master has forgotten "
         "some of those entries' idempotency keys; check GET /logs before you append it again",
+        first_id=first_id,
     )
 
 
