@@ -13,6 +13,7 @@ REQUIRED_EVENTS = {
     "corrupt batches rejected",
     "master found damage",
     "log corrupted",
+    "all nodes lost their tails",
     "died inside a disk job",
     "trimmed",
     "lease granted",

@@ -201,9 +201,18 @@ class StoredWorld(RaftWorld):
         )
 
     def black_out(self) -> None:
-        """Cut the power on all nodes. The scenario decides separately which tails are lost."""
-        for name in self.members():
-            self.stop(name, power=True)
+        """Cut all power. Every node then reports a lost tail, although one still has everything."""
+        self.free_disks()
+        nodes = [self.nodes[name] for name in self.members()]
+        for node in nodes:
+            node.note_durable()
+            self.stop(node.name, power=True)
+        furthest = max(nodes, key=lambda node: node.disk.recency)
+        furthest.record_lost_tail()
+        for node in nodes:
+            if node is not furthest and (batches := node.marked_batches_after_membership()):
+                self.lose_end(node.name, self.random.randint(1, batches))
+        self.counts["all nodes lost their tails"] += all(one.disk.has_lost_tail for one in nodes)
 
     def corrupt(self, name: str, batches: int) -> bool:
         """Flip a bit in the middle of a log, whether or not its node is running."""

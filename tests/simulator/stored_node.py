@@ -54,8 +54,8 @@ class StoredNode(Node):
         self._verifiers: dict[int, BatchVerifier] = {}
         self._unreported: DiskStep | None = None
 
-    def new_core(self, uniform, *, takes_over: bool) -> Raft:
-        self.directory = open_directory(
+    def _open_directory(self, *, takes_over: bool = False) -> DataDirectory:
+        return open_directory(
             self.disk.files,
             DATA,
             role=Role.MASTER if self.begins else Role.SECONDARY,
@@ -64,6 +64,9 @@ class StoredNode(Node):
             new_id=lambda: NodeId(f"{self.name}{self._disk_count}"),
             segment_bytes_max=SEGMENT_BYTES,
         )
+
+    def new_core(self, uniform, *, takes_over: bool) -> Raft:
+        self.directory = self._open_directory(takes_over=takes_over)
         self._disk_jobs = DiskJobs(
             self.directory, wall_ms=lambda: WALL_CLOCK_MS, random_bytes=self._random.randbytes
         )
@@ -165,6 +168,11 @@ class StoredNode(Node):
         self.disk.lost_end = True
         return True
 
+    def record_lost_tail(self) -> None:
+        """Make a node that is down report a lost tail, although its log is complete."""
+        self._open_directory().update_state(is_loss_unsettled=True)
+        self.disk.files.end_process()
+
     def corrupt(self, batches: int) -> bool:
         """Flip a bit in one of the last batches, but not in the very last one."""
         if (batch := self._marked_batch(batches + 1)) is None:
@@ -172,9 +180,19 @@ class StoredNode(Node):
         self.disk.corrupt(batch, self._random)
         return True
 
-    def _marked_batch(self, batches: int) -> StoredBatch | None:
-        """Return the nth batch back from the durable mark, or None if the log is too short."""
+    def marked_batches_after_membership(self) -> int:
+        """Return how many batches `lose_end` can remove without removing a membership."""
+        marked, durable = len(self._marked_batches()), self.disk.durable
+        last = max((at for at, batch in enumerate(durable) if batch.has_membership), default=0)
+        return max(marked - last - 1, 0)
+
+    def _marked_batches(self) -> list[StoredBatch]:
+        """Return the batches up to the durable mark."""
         durable = self.disk.durable
         heads = [batch.head for batch in durable]
-        count = heads.index(self.marked) + 1 if self.marked in heads else 0
-        return durable[count - batches] if count > batches else None
+        return durable[: heads.index(self.marked) + 1] if self.marked in heads else []
+
+    def _marked_batch(self, batches: int) -> StoredBatch | None:
+        """Return the nth batch back from the durable mark, or None if the log is too short."""
+        marked = self._marked_batches()
+        return marked[-batches] if len(marked) > batches else None
