@@ -41,8 +41,22 @@ def test_logs_corrupted_at_different_offsets_repair_each_other_without_a_master(
     for name in world.nodes:
         world.start(name)
         world.scrub(name)
-    world.run_until(lambda: all(node.core.state.repair.damage for node in world.nodes.values()))
+    assert all(node.directory.log.damage for node in world.nodes.values())
     world.check_end()
+
+
+def test_no_node_campaigns_if_every_copy_of_an_entry_is_corrupt() -> None:
+    world = with_entries(bootstrap(StoredWorld(0)))
+    epoch = world.master.core.epoch
+    for name in world.nodes:
+        world.stop(name, power=False)
+        assert world.corrupt(name, 6)
+    for name in world.nodes:
+        world.start(name)
+        world.scrub(name)
+    world.run(10.0)
+    assert all(node.core.state.repair.damage for node in world.nodes.values())
+    assert {node.core.epoch for node in world.nodes.values()} == {epoch}
 
 
 @pytest.mark.parametrize("seed", range(5))
