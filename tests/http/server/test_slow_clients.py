@@ -172,6 +172,16 @@ def test_response_counts_against_the_budget_until_read_or_disconnected(master, b
 # --- large responses ----------------------------------------------------------------------------
 
 
+def test_response_that_exceeds_the_whole_budget_is_still_delivered(master, budget):
+    """The response to an append repeats the message, which escaping can make six times as long."""
+    budget.limit = MIB
+    with master.connect(receive_buffer=65536) as connection:
+        connection.send(
+            request_bytes("POST", "/logs", b"\x01" * MIB, {"Content-Type": "text/plain"})
+        )
+        assert len(connection.read_response().body) > 6 * MIB
+
+
 @pytest.fixture
 def large():
     """A server with an 8 MB log, which exceeds the socket buffers."""
