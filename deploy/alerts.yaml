@@ -61,6 +61,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
 
+      # A disk that is almost full flaps, because small writes still succeed.
+      - alert: ReplogDiskFull
+        expr: max_over_time(replog_disk_full[2m]) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full"
+
       - alert: ReplogDamage
         expr: replog_damaged_entries > 0
         for: 1m

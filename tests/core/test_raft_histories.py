@@ -19,6 +19,7 @@ REQUIRED_EVENTS = {
     "lease granted",
     "job retried later",
     "DamageRepaired",
+    "DiskSpaceChanged",
     "DiskWriteDelayed",
     "LogTruncated",
     "PersistRefused",

@@ -16,6 +16,7 @@ from replog.core.effects import (
 from replog.core.events import (
     DamageFound,
     DamageRepaired,
+    DiskSpaceChanged,
     DiskWriteDelayed,
     LogTruncated,
     MembersChanged,
@@ -30,6 +31,7 @@ from replog.core.membership import Members
 from replog.core.messages import Damage
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Position
 from replog.node.directory import open_directory
+from replog.node.disk_jobs import ProbeDisk
 from replog.node.disk_worker import INLINE_WRITE_BYTES_MAX, DiskWorker
 from replog.node.status import Role
 from tests.support.faulty_disk import FaultyFilesystem
@@ -154,8 +156,10 @@ async def test_inline_write_on_a_full_disk_is_refused_and_rolled_back(bench):
     before = bench.directory.log.head
     bench.disk.is_full = True
     bench.writer.submit(persist(4))
-    assert kinds(bench.events) == [PersistRefused]
+    assert kinds(bench.events) == [DiskSpaceChanged, PersistRefused]
     bench.disk.is_full = False
+    bench.writer.submit(ProbeDisk())
+    await until(lambda: bench.events[-1] == DiskSpaceChanged(""), "the probe finds space")
     bench.events.clear()
     bench.writer.submit(persist(4))
     assert bench.events == []  # the thread checks whether the disk has recovered
@@ -181,8 +185,8 @@ async def test_truncation_waits_for_disk_space(bench):
     bench.writer.submit(TruncateLog(bench.heads[0]))
     await until(lambda: bench.disk.refused >= 2, "the job is retried")
     assert bench.directory.log.head == bench.heads[2]
-    await until(lambda: len(bench.events) >= 2, "each failure is reported")
-    assert set(kinds(bench.events)) == {DiskWriteDelayed}
+    await until(lambda: len(bench.events) >= 3, "each failure is reported")
+    assert kinds(bench.events)[:3] == [DiskSpaceChanged, DiskWriteDelayed, DiskWriteDelayed]
     bench.disk.refuses = ()
     await until(
         lambda: bench.events[-1] == LogTruncated(bench.heads[0]),
@@ -274,7 +278,7 @@ async def test_truncation_waits_until_the_lost_tail_is_recorded(bench):
     bench.writer.submit(StoreTailLoss(is_resolved=False))
     bench.writer.submit(TruncateLog(bench.heads[0]))
     await until(lambda: bool(bench.events), "the truncation is attempted")
-    assert kinds(bench.events)[0] is DiskWriteDelayed
+    assert kinds(bench.events)[:2] == [DiskSpaceChanged, DiskWriteDelayed]
     assert bench.directory.log.head == bench.heads[2]
     bench.disk.refuses = ()
     await until(lambda: LogTruncated(bench.heads[0]) in bench.events, "the log is truncated")
@@ -289,8 +293,8 @@ async def test_stop_abandons_a_truncation_that_waits_for_space(bench):
     assert bench.directory.log.head == bench.heads[2]
 
 
-async def test_appends_do_not_wait_for_a_state_update_on_a_full_disk(bench):
-    bench.disk.refuses = ("node.json",)
+async def test_appends_do_not_wait_for_a_state_update_that_fails(bench):
+    bench.disk.refuses, bench.disk.refusal = ("node.json",), errno.EMFILE
     bench.writer.submit(StoreTailLoss(is_resolved=True))
     bench.writer.submit(StoreMemberUrls(("http://old",)))
     bench.writer.submit(Persist(EntryId(4), (b'"4"',), Epoch(1), EntryId(3)))
@@ -300,7 +304,7 @@ async def test_appends_do_not_wait_for_a_state_update_on_a_full_disk(bench):
     bench.disk.refuses = ()
     await until(
         lambda: not bench.directory.state.is_loss_unsettled,
-        "the state is stored once there is space",
+        "the state is stored once the fault is over",
     )
     await until(lambda: bench.directory.state.members == ("http://new",), "the latest update wins")
     await until(lambda: bench.is_idle, "retried jobs are counted as completed")

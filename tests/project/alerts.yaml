@@ -168,6 +168,22 @@ tests:
           - exp_labels: {job: replog, instance: full, severity: warning}
             exp_annotations: {summary: The disk of full will be full within a day}
 
+  - name: a disk that is full now, one that was freed, and one with space
+    interval: 1m
+    input_series:
+      - series: replog_disk_full{job="replog", instance="full"}
+        values: 0x7 1 0
+      - series: replog_disk_full{job="replog", instance="freed"}
+        values: 1x3 0x6
+      - series: replog_disk_full{job="replog", instance="fine"}
+        values: 0x10
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: ReplogDiskFull
+        exp_alerts:
+          - exp_labels: {job: replog, instance: full, severity: critical}
+            exp_annotations: {summary: The disk of full is full}
+
   - name: damage that stays, and damage that is repaired at once
     interval: 1m
     input_series:

@@ -40,6 +40,9 @@ class SimFile:
         self._check(writing=True)
         self._filesystem.write(self._inode, self._path, offset, bytes(data))
 
+    def allocate(self, offset: int, size: int) -> None:
+        self.write_at(offset, bytes(size))
+
     def truncate(self, size: int) -> None:
         self._check(writing=True)
         self._filesystem.truncate(self._inode, size)

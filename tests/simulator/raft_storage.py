@@ -76,6 +76,7 @@ class StoredWorld(RaftWorld):
         if node.name not in self.paused:
             if self.random.random() < 0.1:
                 node.note_durable()
+                node.probe_full_disk()
                 node.evict_cache()
             for event in node.reads.jobs.new_damage():
                 self.deliver(node, event)

@@ -17,7 +17,14 @@ from replog.core.raft import Raft
 from replog.core.types import GENESIS, Incarnation, LogId, NodeId, Tick
 from replog.node.bootstrap import stored_state
 from replog.node.directory import DataDirectory, open_directory
-from replog.node.disk_jobs import DiskEffect, DiskJobs, DiskStep, StoreDurableMark, SyncLog
+from replog.node.disk_jobs import (
+    DiskEffect,
+    DiskJobs,
+    DiskStep,
+    ProbeDisk,
+    StoreDurableMark,
+    SyncLog,
+)
 from replog.node.links import BatchVerifier
 from replog.node.status import Role
 from replog.storage.batches import BadBatch
@@ -139,6 +146,11 @@ class StoredNode(Node):
         if self.directory is not None and not self.is_half_done:
             self._disk_jobs.run(StoreDurableMark())
             self.marked = self.directory.log.durable
+
+    def probe_full_disk(self) -> None:
+        """Check whether a full disk has space again, as a real node does about once a second."""
+        if self.directory is not None and self.directory.reserve.shortage and not self.jobs:
+            self.jobs.append(ProbeDisk())
 
     def evict_cache(self) -> None:
         """Empty the cache of recent batches, which these short logs would never fill."""

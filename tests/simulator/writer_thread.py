@@ -31,6 +31,7 @@ from replog.node.disk_jobs import (
     DiskJob,
     DiskJobs,
     DiskStep,
+    ProbeDisk,
     StoreDurableMark,
     SyncLog,
 )
@@ -50,7 +51,7 @@ class SimWriter:
     def __init__(self, node: SimNode, directory: DataDirectory) -> None:
         self._node = node
         self._world = node.world
-        self._log = directory.log
+        self._log, self._reserve = directory.log, directory.reserve
         self._disk_jobs = DiskJobs(
             directory,
             wall_ms=lambda: self._world.wall_clock_ms() + node.clock_skew_ms,
@@ -108,6 +109,11 @@ class SimWriter:
         """Update the durable mark if it has moved."""
         if self._node.marked_id != self._log.durable.last_id:
             self.submit(StoreDurableMark())
+
+    def probe_full_disk(self) -> None:
+        """Check whether a full disk has space again. Probing other disks would change nothing."""
+        if self._reserve.shortage:
+            self.submit(ProbeDisk())
 
     def _steps(self, job: DiskJob | None) -> Job:
         world, node = self._world, self._node

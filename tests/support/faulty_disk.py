@@ -28,6 +28,9 @@ class FaultyFile:
             raise OSError(error, os.strerror(error))
         self._file.write_at(offset, data)
 
+    def allocate(self, offset: int, size: int) -> None:
+        self._file.allocate(offset, size)
+
     def truncate(self, size: int) -> None:
         self._file.truncate(size)
 

@@ -44,8 +44,12 @@ class DiskMonitor:
         self._slow_batches = 0
         """How many batches in a row were slow only on this disk. They began at `_slow_since`."""
 
+    @property
+    def _refuses_entries(self) -> bool:
+        return bool(self._leader.disk_error or self._state.space_shortage)
+
     def tick(self) -> None:
-        if not (self._state.is_persisting or self._leader.disk_error):
+        if not (self._state.is_persisting or self._refuses_entries):
             self._waiting_since = None
         elif self._waiting_since is None:
             self._waiting_since = self._state.now
@@ -97,7 +101,7 @@ class DiskMonitor:
         timeout = self._stall_timeout
         if not self.is_blocked_for(timeout):
             return None
-        if self._leader.disk_error:
+        if self._refuses_entries:
             return ElectionCause.DISK_FULL
         # The bound keeps one hang of a follower from excusing this disk for much longer.
         fastest = min((*self._voter_latencies(), self._state.timeouts.disk_stall))

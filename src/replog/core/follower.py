@@ -28,6 +28,7 @@ from replog.core.events import (
     DamageFound,
     DamageRepaired,
     DelayChanged,
+    DiskSpaceChanged,
     DiskWriteDelayed,
     EpochStored,
     Event,
@@ -153,6 +154,9 @@ class Follower:
                 # Only traffic on the leader's link shows that the leader is alive.
                 if event.link == self.state.leader_link:
                     self.health.record_contact(self.state.now)
+            case DiskSpaceChanged():
+                self.state.space_shortage = event.shortage
+                self._send_heartbeat(out)  # The leader may have to stop accepting appends.
             case Written() | MembersChanged():
                 pass  # A follower acknowledges only after the fsync, which `Persisted` reports.
             case _:
@@ -214,9 +218,7 @@ class Follower:
             case DelayChanged():
                 self.delay = event.delay
                 state.receive_buffer.shorten_delay(now=state.now, delay=event.delay)
-                if state.leader_link is not None:
-                    # The leader must resize its send window for the new delay.
-                    out.append(Send(state.leader_link, self._make_heartbeat()))
+                self._send_heartbeat(out)  # The leader must resize its send window.
             case StopRequested() | PersistFailed():
                 # This makes `_advance_visible_id` release the waiting reads.
                 state.is_stopping = True
@@ -298,7 +300,7 @@ class Follower:
                 if self._is_from_leader(link, message.epoch):
                     self.reads.handle_read_index(message, out)
             case Welcome():
-                self._handshake.handle_welcome(link, message, out)
+                self._handle_welcome(link, message, out)
             case Probe():
                 out.append(AnswerProbe(link, message.id))
             case StreamStart():
@@ -317,6 +319,11 @@ class Follower:
                 self._handshake.close_link(
                     link, f"received an unexpected {type(message).__name__} message", out
                 )
+
+    def _handle_welcome(self, link: LinkId, welcome: Welcome, out: list[Effect]) -> None:
+        self._handshake.handle_welcome(link, welcome, out)
+        if self.state.space_shortage:  # The new leader must know before it accepts appends.
+            self._send_heartbeat(out)
 
     # --- batches ------------------------------------------------------------------------
 
@@ -449,8 +456,18 @@ class Follower:
 
     # --- time ---------------------------------------------------------------------------
 
-    def _make_heartbeat(self) -> Heartbeat:
-        return Heartbeat(self.state.epoch, self.delay * TICK_S, follower_tick=self.state.now)
+    def _send_heartbeat(self, out: list[Effect]) -> None:
+        """Send a heartbeat to the leader, if one is connected."""
+        state = self.state
+        if state.leader_link is None:
+            return
+        heartbeat = Heartbeat(
+            state.epoch,
+            self.delay * TICK_S,
+            follower_tick=state.now,
+            is_disk_full=bool(state.space_shortage),
+        )
+        out.append(Send(state.leader_link, heartbeat))
 
     def _handle_tick(self, now: Tick, out: list[Effect]) -> None:
         state = self.state
@@ -466,4 +483,4 @@ class Follower:
         state.repair.tick((*state.repair_links, *leader_links), now, out)
         if state.leader_link is not None and now >= self._next_heartbeat:
             self._next_heartbeat = Tick(now + state.timeouts.heartbeat_interval)
-            out.append(Send(state.leader_link, self._make_heartbeat()))
+            self._send_heartbeat(out)

@@ -7,6 +7,7 @@ import secrets
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final, Literal
 
 from msgspec import structs
@@ -26,6 +27,7 @@ from replog.storage.node_state import (
     store_node_state,
 )
 from replog.storage.recovery import are_marks_lost
+from replog.storage.reserve import SpaceReserve
 from replog.storage.retention_reports import RetentionReportsFile
 
 LOCK_NAME: Final = "lock"
@@ -59,6 +61,7 @@ class DataDirectory:
         state: StoredNodeState,
         log: Log,
         *,
+        reserve: SpaceReserve,
         role: Role,
         passed_flags: tuple[OneTimeFlag, ...],
     ) -> None:
@@ -67,6 +70,7 @@ class DataDirectory:
         self.path = path
         self.state = state
         self.log = log
+        self.reserve = reserve
         self.retention_reports = RetentionReportsFile(filesystem, path)
         self.role = role
         self.passed_flags = passed_flags
@@ -181,7 +185,9 @@ class DataDirectory:
             beginning=state.beginning if trim_point is None else trim_point,
         )
         if new_state != state:
-            store_node_state(self._filesystem, state_path(self.path), new_state)
+            self.reserve.write_within(
+                partial(store_node_state, self._filesystem, state_path(self.path), new_state)
+            )
             self.state = new_state
 
     def persist_membership_version(self) -> None:
@@ -267,6 +273,7 @@ def open_directory(
         StorageError: the directory cannot be used; the message says why.
     """
     lock = lock_directory(filesystem, path)
+    reserve = SpaceReserve(filesystem, path)
     try:
         state = _load_or_create_state(
             filesystem, path, role=role, take_over=take_over, new_id=new_id or new_node_id
@@ -278,14 +285,16 @@ def open_directory(
             # Store this before opening the log rewrites the marks, which would hide that the tail
             # may be lost.
             state = replace(state, is_loss_unsettled=True)
-            store_node_state(filesystem, state_path(path), state)
-        log = Log.open(
+            reserve.write_within(partial(store_node_state, filesystem, state_path(path), state))
+        open_log = partial(
+            Log.open,
             filesystem,
             path,
             log_id=state.log_id,
             segment_bytes_max=segment_bytes_max,
             trimmed_id=state.beginning.last_id if state.beginning else NO_ENTRY,
         )
+        log = reserve.write_within(open_log)  # Recovery copies a torn batch to the quarantine.
         passed_flags = _one_time_flags(role, take_over=take_over, accept_loss=accept_loss)
         applied_flags = tuple(flag for flag in state.spent if flag in passed_flags)
         accept_loss = "accept-loss" in passed_flags and "accept-loss" not in applied_flags
@@ -300,14 +309,16 @@ def open_directory(
         )
         if new_state != state:
             state = new_state
-            store_node_state(filesystem, state_path(path), state)
+            reserve.write_within(partial(store_node_state, filesystem, state_path(path), state))
     except OSError as error:
         lock.close()
         raise to_storage_error(error, f"the data directory {path} cannot be opened") from error
     except BaseException:
         lock.close()
         raise
-    return DataDirectory(filesystem, path, lock, state, log, role=role, passed_flags=passed_flags)
+    return DataDirectory(
+        filesystem, path, lock, state, log, reserve=reserve, role=role, passed_flags=passed_flags
+    )
 
 
 def _state_after_open(

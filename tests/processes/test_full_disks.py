@@ -1,0 +1,88 @@
+"""A cluster whose disks all fill can restart, elect a master and trim, and then resumes."""
+
+from contextlib import ExitStack
+
+import pytest
+
+import replog
+from tests.support import scenarios
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
+from tests.support.patched import patch
+from tests.support.prerequisites import ROOT
+from tests.support.skips import require
+from tests.support.small_disk import small_disk
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+MESSAGE = 20_000 * "x"
+
+
+@pytest.mark.parametrize(
+    ("failover", "master_size"), [(True, "2m"), (True, "8m"), (False, "2m")], ids=str
+)
+def test_full_cluster_restarts_trims_and_resumes(tmp_path, failover, master_size):
+    require(ROOT)
+    with ExitStack() as stack:
+        sizes = {MASTER: master_size, S1: "2m", S2: "2m"}
+        disks = [
+            stack.enter_context(small_disk(tmp_path / name, size=size))
+            for name, size in sizes.items()
+        ]
+        cluster = stack.enter_context(ProcessCluster(tmp_path, failover=failover))
+        for node in cluster.node.values():
+            patch(node, "small_segments")
+        cluster.start_all()
+        if failover:
+            cluster.wait_voting()
+
+        def append():
+            return scenarios.try_append(cluster, MESSAGE, w="majority")
+
+        def wait_for_status(status):
+            wait_until(lambda: append().status_code == status, str(status), explain=cluster.explain)
+
+        wait_for_status(507)
+        for name in cluster.nodes:
+            cluster.kill(name)
+        for name, disk in zip(cluster.nodes, disks, strict=True):
+            disk.fill(leave=0)
+            cluster.start(name)
+        for name in cluster.nodes:
+            wait_live(cluster, name)
+        wait_for_status(507)
+        metrics = [cluster.request(name, "GET", "/metrics").text for name in cluster.nodes]
+        assert any("replog_disk_full 1.0" in text for text in metrics)
+
+        last_id = max(scenarios.last_id(cluster, name) for name in cluster.nodes)
+        trimmed = cluster.request(MASTER, "POST", "/trim", f'{{"to": {last_id}}}')
+        assert trimmed.status_code in {200, 202}, trimmed.text
+        wait_for_status(200)
+        with replog.Client(cluster.urls) as client:
+            assert client.append("on every node", w="all").id > last_id
+
+
+def test_full_secondary_follows_a_new_master_and_forwards_appends(tmp_path):
+    require(ROOT)
+    with (
+        small_disk(tmp_path / S1, size="2m") as disk,
+        ProcessCluster(tmp_path, failover=True) as cluster,
+    ):
+        cluster.start_all().wait_voting()
+        cluster.kill(MASTER)
+        cluster.kill(S2)
+        disk.fill(leave=0)
+        cluster.start(MASTER)
+        cluster.start(S2)
+        body = f'{{"message": "{MESSAGE}"}}'
+
+        def is_forwarded():
+            return cluster.request(S1, "POST", "/logs", body).status_code == 200
+
+        wait_until(
+            lambda: is_forwarded() and not scenarios.is_ready(cluster, S1),
+            "S1 forwards appends after it has fallen behind",
+            explain=cluster.explain,
+        )
+        disk.free()
+        cluster.wait_ready(S1)
