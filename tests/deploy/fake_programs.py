@@ -1,7 +1,8 @@
 """Fake programs for the machines of `machines.py`. Usage: `fake_programs.py NAME ARGUMENTS`.
 
 `apt-get` does nothing, because the packages are already installed. `git clone` links to this
-checkout and its virtual environment. `systemctl` starts and stops the command of a unit file.
+checkout, and creates a virtual environment with its packages. `systemctl` starts and stops the
+command of a unit file.
 """
 
 from __future__ import annotations
@@ -12,11 +13,13 @@ import shlex
 import signal
 import subprocess
 import sys
+import sysconfig
 import time
+import venv
 from pathlib import Path
 
-from tests.support.launching import ROOT
-
+CHECKOUT = Path("/opt/host/checkout")
+PACKAGES = Path("/opt/host/packages")
 UNITS = (Path("/etc/systemd/system"), Path("/lib/systemd/system"))
 PIDS = Path("/etc/pids")
 
@@ -27,8 +30,15 @@ def git(*arguments: str) -> None:
     clone = Path(arguments[-1])
     (clone / "requirements").mkdir(parents=True)
     (clone / "requirements" / "setup.sh").touch()
-    for name in ("src", "deploy", ".venv"):
-        (clone / name).symlink_to(ROOT / name)
+    for name in ("src", "deploy"):
+        (clone / name).symlink_to(CHECKOUT / name)
+    environment = clone / ".venv"
+    venv.create(environment, symlinks=True)
+    site = sysconfig.get_path("purelib", "venv", {"base": str(environment)})
+    Path(site, "replog.pth").write_text(f"{clone}/src\n{PACKAGES}\n")
+    program = environment / "bin" / "replog"
+    program.write_text(f"#!{environment}/bin/python\nfrom replog.__main__ import main\nmain()\n")
+    program.chmod(0o755)
 
 
 def systemctl(command: str, *arguments: str) -> None:

@@ -7,8 +7,10 @@ init system are replaced by the fakes in `fake_programs.py`.
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import sys
+import sysconfig
 from contextlib import ExitStack
 from pathlib import Path
 from types import TracebackType
@@ -19,13 +21,25 @@ from tests.support.namespaces import Network
 from tests.support.waiting import DEADLINE_S
 
 FAKE_PROGRAMS = ("apt-get", "git", "systemctl")
+HOST_DIRECTORIES = {
+    "/opt/host/checkout": str(ROOT),
+    "/opt/host/python": sys.base_prefix,
+    "/opt/host/packages": sysconfig.get_path("purelib"),
+}
+"""Where a machine sees the code under test.
+
+The host's paths would not do: they may be in a directory that is private to the machine, or in a
+home directory, from which `replog join` refuses to install a service.
+"""
+PYTHON = f"/opt/host/python/bin/python{sysconfig.get_python_version()}"
 # The machines start without CA certificates, because hashing them takes two seconds each.
 SETUP_SCRIPT = """
 set -e
 read pid rest </proc/self/stat
 hostname {name}
 mount -t proc proc /proc
-for one in etc opt usr/local var/lib; do mount --bind {files}/$one /$one; done
+{mounts}
+for one in etc opt usr/local var/lib; do mount --rbind {files}/$one /$one; done
 mount -t tmpfs certs /etc/ssl/certs
 : >/etc/ca-certificates.conf
 echo $pid
@@ -51,7 +65,7 @@ class Machines:
             for name in FAKE_PROGRAMS:
                 program = programs / name
                 program.write_text(
-                    f'#!/bin/sh\nexec {sys.executable} -m tests.deploy.fake_programs {name} "$@"\n'
+                    f'#!/bin/sh\nexec {PYTHON} -m tests.deploy.fake_programs {name} "$@"\n'
                 )
                 program.chmod(0o755)
             for name in self._names:
@@ -83,7 +97,11 @@ class Machines:
         (files / "etc" / "hosts").write_text("127.0.0.1 localhost\n" + "".join(hosts))
         unshare = ["unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child"]
         command = ["nsenter", f"--net={self._network.namespace(name)}", *unshare, "sh", "-c"]
-        text = SETUP_SCRIPT.format(name=name, files=files)
+        mounts = []
+        for inside, outside in HOST_DIRECTORIES.items():
+            Path(f"{files}{inside}").mkdir(parents=True)
+            mounts.append(shlex.join(["mount", "--bind", outside, f"{files}{inside}"]))
+        text = SETUP_SCRIPT.format(name=name, files=files, mounts="\n".join(mounts))
         machine = subprocess.Popen([*command, text], stdout=subprocess.PIPE, text=True)
         stack.enter_context(machine)
         stack.callback(machine.kill)  # this also kills every process on the machine
@@ -99,7 +117,7 @@ class Machines:
         environment = {
             "PATH": f"{self._directory}/programs:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             "HOME": str(self.files(name) / "home"),
-            "PYTHONPATH": str(ROOT),
+            "PYTHONPATH": "/opt/host/checkout",
         }
         done = subprocess.run(
             ["nsenter", f"--target={self._pids[name]}", "--all", "sh", "-ec", script],
