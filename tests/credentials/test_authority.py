@@ -80,6 +80,14 @@ def test_failed_renewal_keeps_the_certificate_and_is_logged_once_without_the_key
     assert certificate.error is None
 
 
+def test_ca_that_expires_soon_is_reported_and_still_issues(directory, monkeypatch):
+    monkeypatch.setattr("replog.credentials.authority.CA_LIFETIME", timedelta(days=59))
+    ca = CertificateAuthority.create()
+    (directory / "ca.pem").write_bytes(ca.certificate_pem)
+    (directory / "ca.key").write_bytes(ca.key_pem)
+    assert f"{ca.certificate.not_valid_after_utc:%Y-%m-%d}" in load(directory).error
+
+
 def test_node_does_not_start_if_it_cannot_issue_its_first_certificate(directory):
     (directory / "ca.pem").write_bytes(OTHER_CA.certificate_pem)
     with pytest.raises(ConfigurationError, match=r"cert\.pem"):

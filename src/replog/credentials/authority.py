@@ -101,7 +101,7 @@ class CertificateRenewer:
     """Keeps the node's certificate in a secrets directory current.
 
     Attributes:
-        error: why the last call of `renew` failed, or None.
+        error: why the last call of `renew` failed, or that the CA expires soon, or None.
     """
 
     def __init__(self, directory: Path, hosts: Collection[str]) -> None:
@@ -118,15 +118,21 @@ class CertificateRenewer:
                 (self._directory / CA_KEY).read_bytes(),
             )
             if not (path.exists() and authority.is_current(path.read_bytes(), self._hosts)):
-                write_secret(path, authority.issue(self._hosts))
+                write_secret(path, authority.issue(self._hosts), for_directory_owner=True)
                 log.info("issued a certificate for %s", ", ".join(sorted(self._hosts)))
         except (OSError, ValueError) as cause:
-            error = f"cannot issue {path}: {cause}"
-            if error != self.error:
-                log.error("%s", error)  # noqa: TRY400 - a traceback would not help
-            self.error = error
+            self._report(f"cannot issue {path}: {cause}")
+            return
+        expiry = authority.certificate.not_valid_after_utc
+        if expiry - RENEW_BEFORE < datetime.now(UTC):
+            self._report(f"the cluster's CA is valid only until {expiry:%Y-%m-%d}: replace it")
         else:
             self.error = None
+
+    def _report(self, error: str) -> None:
+        if error != self.error:
+            log.error("%s", error)
+        self.error = error
 
 
 def _start_certificate(

@@ -7,6 +7,7 @@ import pytest
 
 from replog.cli.output import ExitCode
 from replog.config import load_settings
+from replog.credentials.files import temporary_name
 from tests.cli.runner import invoke
 
 NAMES = ["127.0.0.1:8001", "127.0.0.1:8002", "localhost"]
@@ -62,6 +63,33 @@ def test_init_does_not_replace_a_secret(secret):
     before = files()
     assert invoke("init", *NAMES).exit_code == ExitCode.ENVIRONMENT
     assert files() == before
+
+
+def test_init_that_could_not_write_everything_can_be_repeated(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    obstacle = Path(temporary_name("replog-ca.pem"))
+    obstacle.mkdir()
+    assert invoke("init", *NAMES).exit_code == ExitCode.ENVIRONMENT
+    obstacle.rmdir()
+    assert invoke("init", *NAMES).exit_code == 0
+
+
+def test_join_keeps_a_draft_of_the_configuration(secret):
+    draft = Path("node/node.toml.new")
+    draft.parent.mkdir()
+    draft.write_text("# draft")
+    assert join(NAMES[0], secret).exit_code == 0
+    assert draft.read_text() == "# draft"
+
+
+def test_join_does_not_give_a_node_the_key_of_another_cluster(secret):
+    join(NAMES[0], secret)
+    for name in ("node/secrets/ca.key", "cluster.secret", "replog-ca.pem"):
+        Path(name).unlink()
+    invoke("init", *NAMES)
+    before = files()
+    result = join(NAMES[0], Path("cluster.secret").read_text())
+    assert (result.exit_code, files()) == (ExitCode.ENVIRONMENT, before)
 
 
 def test_init_recovers_the_secret_from_a_node(secret):

@@ -1,5 +1,6 @@
 """A node refuses a secrets directory that cannot work, and leaves the user's certificate alone."""
 
+import os
 from datetime import timedelta
 from pathlib import Path
 
@@ -60,3 +61,14 @@ def test_only_the_certificate_next_to_the_ca_key_is_renewed(path, has_ca_key, is
         Path("secrets/ca.key").write_bytes(ca.key_pem)
     assert load(tls_cert=path).certificate.error is None
     assert (Path(path).read_bytes() != due) is is_renewed
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_node_that_runs_as_root_leaves_its_files_to_the_owner_of_the_directory():
+    ca = CertificateAuthority.create()
+    Path("secrets/ca.pem").write_bytes(ca.certificate_pem)
+    Path("secrets/ca.key").write_bytes(ca.key_pem)
+    os.chown("secrets", 1234, 1234)
+    shared = load(tls_cert="secrets/cert.pem").access.shared
+    shared.save(shared.encode())
+    assert {Path("secrets", name).stat().st_uid for name in ("cert.pem", "tokens.json")} == {1234}
