@@ -122,17 +122,25 @@ def test_scan_agrees_with_a_brute_force_filter(log, monkeypatch, seed):
 
 
 def test_only_an_object_or_array_is_decoded(log):
-    deep = "[" * 100_000 + '"\\u00fc"' + "]" * 100_000
     append(
         log,
         '"\\u00fc"',
         "\\u00fc",
         '{"a":"\\u00fc","b":NaN}',
-        deep,
         '{"a":"\\u00fc","b":"\\ud83d"}',
     )
-    assert found_ids(log, SearchFilter(contains="ü")) == [5]
-    assert found_ids(log, SearchFilter(where=(FieldCondition("a", "ü"),))) == [5]
+    assert found_ids(log, SearchFilter(contains="ü")) == [4]
+    assert found_ids(log, SearchFilter(where=(FieldCondition("a", "ü"),))) == [4]
+
+
+def test_deep_nesting_does_not_hide_a_message(log):
+    deep = '[0,{"b":' * 10_000 + '["]\\"[","\\u00fc"]' + "},[]]" * 10_000
+    valid = f' {{"x":{deep},"a":{{"id":42}}}}\n'
+    invalid = [valid[:-2], valid + "]", valid + "[]", valid + '"', valid.replace("[]]", "[}]")]
+    invalid += [valid.replace("[]]", "[NaN]]"), valid.replace("[]]", "-[]]")]
+    append(log, valid, *invalid)
+    assert found_ids(log, SearchFilter(contains="ü")) == [1]
+    assert found_ids(log, SearchFilter(where=(FieldCondition("a.id", "42"),))) == [1]
 
 
 def test_text_with_many_different_characters_is_found(log):

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import json
 import re
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from itertools import takewhile
 from typing import Final, NoReturn, TypeAlias
 
@@ -32,6 +32,9 @@ _CASED_CODE_POINTS: Final = range(0x20000)
 
 _KEYWORDS: Final[Mapping[bool | None, str]] = {True: "true", False: "false", None: "null"}
 _UNQUOTED_VALUE_PATTERN: Final = re.compile(r"true|false|null|-?[0-9][-+.0-9eE]*")
+_STRING_OR_BRACKET_PATTERN: Final = re.compile(
+    r'"(?:[^"\\]++|\\.)*+"?|(?P<open>[\[{])|(?P<close>[\]}])'
+)
 _SHORT_ESCAPES: Final = dict(zip('"\\/\b\f\n\r\t', "\\\\/bfnrt", strict=True))
 """The stored byte that follows the two backslashes of each character's short escape."""
 
@@ -55,18 +58,53 @@ def _refuse_constant(name: str) -> NoReturn:
 
 
 # Unlike msgspec, this decoder accepts a lone surrogate, which a sender produces by truncating text.
-_DECODER: Final = json.JSONDecoder(
-    object_pairs_hook=tuple, parse_int=str, parse_float=str, parse_constant=_refuse_constant
+_new_decoder: Final = partial(
+    json.JSONDecoder, object_pairs_hook=tuple, parse_int=str, parse_float=str
 )
+_DECODER: Final = _new_decoder(parse_constant=_refuse_constant)
 
 
 def _decode(message: str) -> _Value:
     """Return the object or array in `message`, or an empty array if it is anything else."""
     try:
-        document: _Value = _DECODER.decode(message)
-    except (ValueError, RecursionError):
+        try:
+            document: _Value = _DECODER.decode(message)
+        except RecursionError:  # One deeply nested field must not hide a record from searches.
+            document = _decode_without_recursion(message)
+    except ValueError:
         return []
     return document if isinstance(document, tuple | list) else []
+
+
+def _decode_without_recursion(message: str) -> _Value:
+    """Decode JSON of any depth, slowly. Raises: ValueError.
+
+    Each container is decoded when it closes, with `NaN` in the place of each container inside it.
+    """
+    unclaimed = deque[_Value]()
+    decoder = _new_decoder(
+        parse_constant=lambda name: unclaimed.popleft() if unclaimed else _refuse_constant(name)
+    )
+
+    def decode(pieces: list[str], children: list[_Value]) -> _Value:
+        unclaimed.extend(children)
+        value: _Value = decoder.decode("NaN".join(pieces))
+        return value
+
+    parents = list[tuple[list[str], list[_Value]]]()
+    pieces, children, start = list[str](), list[_Value](), 0
+    for match in _STRING_OR_BRACKET_PATTERN.finditer(message):
+        if match["open"]:
+            pieces.append(message[start : match.start()])
+            parents.append((pieces, children))
+            pieces, children, start = [], [], match.start()
+        elif match["close"] and parents:
+            child = decode([*pieces, message[start : match.end()]], children)
+            (pieces, children), start = parents.pop(), match.end()
+            children.append(child)
+    if parents:
+        raise ValueError("a bracket is not closed")
+    return decode([*pieces, message[start:]], children)
 
 
 def has_text(message: str, text: str, *, ignores_case: bool) -> bool:
