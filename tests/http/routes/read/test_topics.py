@@ -1,6 +1,8 @@
 """Topics over HTTP: appending, reading, streaming and listing."""
 
 import json
+from contextlib import closing
+from http.client import HTTPConnection
 from urllib.parse import quote
 
 import pytest
@@ -14,8 +16,9 @@ from replog.http.routes.read import stream as follow
 from replog.node import topics as node_topics
 from replog.tokens import Right, TokenIdentity
 from tests.http.each import each
-from tests.http.entries import next_entry
+from tests.http.entries import make_visible, next_entry
 from tests.support.subscribers import Event, Stream
+from tests.support.waiting import DEADLINE_S, wait_until
 
 BATCH = b'[{"message":"x","topic":"a"},{"message":"y"%b}]'
 
@@ -264,6 +267,17 @@ def test_heartbeats_of_a_topic_stream_carry_the_position(orders, monkeypatch):
         assert stream.line() == b'{"next":31}'
     with Stream(orders.port, query, lines) as stream:
         assert stream.line() == b"", "a client that did not ask takes every line for an entry"
+
+
+def test_searching_long_poll_waits_while_a_corrupt_tail_is_hidden(orders):
+    subscribers = orders.app.log_routes.streams.subscribers
+    with Stream(orders.port, "?topic=stock") as stream:
+        orders.append(b'{"message":"new","topic":"stock"}')
+        assert next_entry(stream)["id"] == 31
+        make_visible(orders, 29)
+        with closing(HTTPConnection("127.0.0.1", orders.port)) as poll:
+            poll.request("GET", f"/logs?topic=stock&contains=new&from=31&wait={DEADLINE_S}")
+            wait_until(lambda: subscribers.count == 2, "the long poll waits beside the stream")
 
 
 def test_a_stream_of_a_prefix_delivers_stored_and_new_entries(orders):
