@@ -7,6 +7,7 @@ import threading
 from contextlib import suppress
 from functools import partial
 from unittest.mock import Mock, patch
+from urllib.parse import urlencode
 
 import msgspec
 import pytest
@@ -41,14 +42,18 @@ def append(body, kind=BodyKind.JSON):
     return partial(parse_append, body, kind, b"", (), Limits())
 
 
-def ingest(body, media_type="application/json", *, split=None, is_otlp=False):
+def ingest(body, media_type="application/json", *, split=None, is_otlp=False, fields=None):
     return partial(
-        parse_batches, body, Delivery("t", is_otlp, split, False, media_type, {}), Limits()
+        parse_batches,
+        body,
+        Delivery("t", is_otlp, split, False, media_type, fields or {}),
+        Limits(),
     )
 
 
 SERIES = repeat(b"[", b"[[0],1],", b"0]")
 MANY_KEYS = repeat(b"{", b'"a":{},', b'"b":0}')
+FORM = urlencode({"payload": MANY_KEYS}).encode()
 KEYED_LINES = b"".join(b'{"message":1,"key":"%d"}\n' % n for n in range(3000))
 OTLP = b'{"resourceLogs":[{"scopeLogs":[{"logRecords":[%b]}]}]}'
 ATTRIBUTES = repeat(b'{"attributes":[', b"{},", b"{}]}", 3000)
@@ -67,6 +72,7 @@ PARSERS = {
     "ingested text": ingest(repeat(b"", b"line\n", b""), "text/plain"),
     "ingested empty lines": ingest(repeat(b"", b"\n", b""), "text/plain"),
     "malformed lines": ingest(repeat(b"", b"[1,nan]\n", b"", 20_000), "application/x-ndjson"),
+    "GitHub form": ingest(FORM, "", fields={b"x-github-event": b"a"}),
     "concatenated values": ingest(repeat(b"", b"[[1],2] ", b"")),
     "lone surrogates": ingest(repeat(b"[", b'"\\ud83d",', b"0]")),
     "split": ingest(b'{"a":%b}' % SERIES, split="a"),

@@ -6,4 +6,5 @@ json_text       splits JSON text into values without decoding them
 event_headers   stores the headers of a CloudEvent or a webhook with its body
 otlp            converts OTLP log records
 otlp_responses  encodes OTLP's responses
+refusals        counts refused requests for the metrics
 """

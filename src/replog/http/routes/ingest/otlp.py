@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import product
 from operator import attrgetter
-from typing import Final, Protocol, Self, TypeVar
+from typing import Final, Protocol, Self, TypeVar, TypeVarTuple
 
 import msgspec
 from msgspec.json import encode
@@ -30,6 +30,7 @@ from replog.http.routes.ingest.json_text import (
 )
 
 T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
 
 _DEPTH_MAX: Final = 100
 """How deeply values may nest. The protobuf libraries have the same limit."""
@@ -61,7 +62,7 @@ _WIRE_TYPES: Final = {"boolValue": _VARINT, "intValue": _VARINT, "doubleValue": 
 
 @dataclass(frozen=True, slots=True)
 class RejectedRecord:
-    """A log record with an invalid value. The other records of its request are still stored."""
+    """A log record with an invalid value, scope or resource. The other records are still stored."""
 
     cause: str
 
@@ -280,29 +281,44 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes | RejectedReco
         raise ValueError("it has no resourceLogs")  # Otherwise records would be dropped silently.
     unread_lists = sum(1 for _ in _RECORD_LIST_START.finditer(body)) if is_json else 0
     for resource_logs in request.repeated("resourceLogs"):
-        resource = _encode_key_values(resource_logs.submessage("resource").repeated("attributes"))
+        resource = _encode_or_reject(_resource_fields, resource_logs)
         for scope_logs in resource_logs.repeated("scopeLogs"):
-            shared = _shared_fields(scope_logs.submessage("scope"), resource)
+            scope = _encode_or_reject(_scope_fields, scope_logs)
             for index, record in enumerate(scope_logs.repeated("logRecords")):
                 unread_lists -= index == 0
                 if record.is_span_or_metric():
                     raise ValueError("it holds traces or metrics, and this node stores only logs")
-                try:
-                    yield _encode_record(record, shared)
-                except (ValueError, msgspec.ValidationError) as error:
-                    yield RejectedRecord(str(error)[:200])
+                if isinstance(resource, RejectedRecord):
+                    yield resource
+                elif isinstance(scope, RejectedRecord):
+                    yield scope
+                else:
+                    yield _encode_or_reject(_encode_record, record, scope | resource)
     if unread_lists > 0:  # Of a repeated JSON field, the parser keeps only the last value.
         raise ValueError("a field with log records is repeated, or is not inside scopeLogs")
 
 
-def _shared_fields(scope: _OtlpMessage, resource: bytes) -> dict[str, object]:
-    """Return the fields that all records of a scope have in common."""
+def _encode_or_reject(
+    convert: Callable[[*Arguments], T], *arguments: *Arguments
+) -> T | RejectedRecord:
+    try:
+        return convert(*arguments)
+    except (ValueError, msgspec.ValidationError) as error:
+        return RejectedRecord(str(error)[:200])
+
+
+def _resource_fields(resource_logs: _OtlpMessage) -> dict[str, object]:
+    attributes = _encode_key_values(resource_logs.submessage("resource").repeated("attributes"))
+    return {"resource": _raw_json_unless_empty(b"{}", attributes)}
+
+
+def _scope_fields(scope_logs: _OtlpMessage) -> dict[str, object]:
+    scope = scope_logs.submessage("scope")
     attributes = _encode_key_values(scope.repeated("attributes", _SCOPE_ATTRIBUTES_FIELD_NUMBER))
     return {
         "scope": _raw_json_unless_empty(b'""', encode_text(scope.text("name"))),
         "scope_version": _raw_json_unless_empty(b'""', encode_text(scope.text("version"))),
         "scope_attributes": _raw_json_unless_empty(b"{}", attributes),
-        "resource": _raw_json_unless_empty(b"{}", resource),
     }
 
 

@@ -53,12 +53,14 @@ from replog.http.routes.ingest.body import (
     IngestBatch,
     inflate,
     parse_batches,
+    shrink_batch,
 )
 from replog.http.routes.ingest.otlp_responses import (
     PROTOBUF_MEDIA_TYPE,
     export_response,
     status_response,
 )
+from replog.http.routes.ingest.refusals import RefusalCounter
 from replog.http.routing import AsgiHandler, Route
 from replog.http.server.parser import RequestHead
 from replog.node.status import Role, field_doc
@@ -149,6 +151,7 @@ class _AppendResponse(msgspec.Struct, frozen=True):
     last: int = 0
     id: int = 0
     detail: str = ""
+    limit: int = 0
     log: _AppendResponse | None = None
     """The entry, with its `id`, if the append was not a batch."""
 
@@ -225,7 +228,8 @@ class IngestRoute:
             ParserThread("replog-ingest") for _ in range(len(_PARSER_SIZE_CLASSES) + 1)
         ]
         self._is_degraded = False
-        self.truncated_records = self.malformed_records = self.refused_requests = 0
+        self.truncated_records = self.malformed_records = 0
+        self.refusals = RefusalCounter()
 
     def routes(self) -> list[Route]:
         handler = AsgiHandler(self.serve)
@@ -237,6 +241,7 @@ class IngestRoute:
         """Start a small request on the master. Return None if it needs the slower ASGI path."""
         if self._appends.node.role is not Role.MASTER:
             return None
+        self.refusals.record_request(head.path, head.fields)
         with suppress(HttpError):
             delivery = _parse_delivery(head.raw_path, head.query, head.fields)
             if delivery.encoding != "identity":
@@ -278,9 +283,8 @@ class IngestRoute:
         self, problem: CompleteResponse, path: str, fields: Mapping[bytes, bytes]
     ) -> CompleteResponse:
         """Count an error response, and return it in the format that the sender can read."""
-        is_challenge = problem.status == 401 and b"authorization" not in fields
-        if problem.status < 500 and not is_challenge:
-            self.refused_requests += 1
+        if problem.status < 500:
+            self.refusals.record_refusal(problem.status, path, fields)
         media_type = _media_type(fields)
         if _OTLP_PATH.search(path) and media_type in (PROTOBUF_MEDIA_TYPE, "application/json"):
             return status_response(problem, is_json=media_type != PROTOBUF_MEDIA_TYPE)
@@ -288,6 +292,7 @@ class IngestRoute:
 
     async def _ingest(self, scope: Scope, receive: Receive) -> CompleteResponse:
         delivery = _parse_delivery(scope["raw_path"], scope["query_string"], dict(scope["headers"]))
+        self.refusals.record_request(scope["path"], delivery.fields)
         author = self._access.author(delivery.fields)
         if not author.allows(Right.APPEND, delivery.topic):
             raise missing_role_error(author, Right.APPEND)
@@ -299,7 +304,11 @@ class IngestRoute:
                 # The limit on waiting appends now covers the batch, so it leaves the body budget.
                 self._appends.body_budget.release(batch.size)
                 response = await self._append(batch, progress, author)
-                if (failure := progress.add(batch, response)) is not None:
+                if limit := _exceeded_limit(response):
+                    parts = shrink_batch(batch, delivery, limit)
+                    self._appends.body_budget.reserve(sum(part.size for part in parts))
+                    batches.extendleft(reversed(parts))
+                elif (failure := progress.add(batch, response)) is not None:
                     return failure
         finally:
             self._appends.body_budget.release(sum(batch.size for batch in batches))
@@ -430,6 +439,13 @@ def _parse_delivery(raw_path: bytes, query: bytes, fields: Mapping[bytes, bytes]
     )
     delivery.check_format()
     return delivery
+
+
+def _exceeded_limit(response: CompleteResponse) -> int:
+    """Return the limit for which the master refused a batch, or 0 for any other response."""
+    if response.status != 413:
+        return 0
+    return msgspec.json.decode(response.body, type=_AppendResponse).limit
 
 
 def _failure_response(
