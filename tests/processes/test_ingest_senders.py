@@ -6,9 +6,11 @@ The senders get no proxy or exporter settings from the environment.
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import sys
+import time
 import urllib.request
 from base64 import b64encode
 from contextlib import contextmanager, suppress
@@ -19,6 +21,7 @@ from google.rpc.status_pb2 import Status
 
 from replog.testing import LocalCluster, free_ports
 from tests.project.source import ROOT
+from tests.support.cluster import S1, S2, ProcessCluster
 from tests.support.tools import needs
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -79,19 +82,25 @@ def running(directory, *command):
             process.kill()
 
 
-def run_python_recipe(urls, topic, code=""):
+def python_recipe(urls, topic, code=""):
     script = settings("sh", urls).replace("/ingest/app", f"/ingest/{topic}") + 'exec "$0" -c "$1"'
-    command = ["sh", "-c", script, sys.executable, settings("python", urls) + code]
-    subprocess.run(command, env=ENVIRONMENT, check=True, timeout=DEADLINE_S)
+    return ["sh", "-c", script, sys.executable, settings("python", urls) + code]
+
+
+def run_python_recipe(urls, topic, code=""):
+    subprocess.run(
+        python_recipe(urls, topic, code), env=ENVIRONMENT, check=True, timeout=DEADLINE_S
+    )
 
 
 @pytest.mark.slow
 def test_python_recipe_survives_a_burst_a_wrong_argument_and_invalid_text(urls):
     code = (
-        'log.warning("%d", "x")\nfor n in range(5000): log.warning("caf\\udce9" if n == 9 else n)'
+        'log.warning("%d", "x")\nfor n in range(5000): log.warning("caf\\udce9" if n == 9 else n)\n'
+        'log.warning("file", extra={"attributes": {"path": "caf\\udce9"}})'
     )
     run_python_recipe(urls, "burst", code)
-    assert len(wait_for_records(urls, "burst", 5001)) == 5001
+    assert len(wait_for_records(urls, "burst", 5002)) == 5002
 
 
 def test_python_logging_record_arrives_through_the_opentelemetry_sdk(urls):
@@ -138,24 +147,70 @@ def test_syslog_ng_moves_on_from_a_node_that_hangs(tmp_path):
             wait_until(lambda: entries(urls, "syslog"), "the line arrives", explain=output)
 
 
-@needs("prometheus-alertmanager")
-def test_alertmanager_notification_is_split_into_alerts(urls, tmp_path):
-    (tmp_path / "conf").write_text(settings("yaml", urls))
+@contextmanager
+def running_alertmanager(directory, urls, alerts):
+    """Run Alertmanager with the guide's receiver, and fire an alert for each set of labels."""
+    (directory / "conf").write_text(settings("yaml", urls))
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    flags = [f"--config.file={tmp_path}/conf", f"--storage.path={tmp_path}/data"]
+    flags = [f"--config.file={directory}/conf", f"--storage.path={directory}/data"]
     flags += [f"--web.listen-address={address}", "--cluster.listen-address="]
-    alerts = json.dumps([{"labels": {"alertname": name}} for name in "ab"]).encode()
+    body = json.dumps([{"labels": labels} for labels in alerts]).encode()
 
     def accepts_alerts():
         with suppress(OSError):
-            request(f"http://{address}/api/v2/alerts", alerts)
+            request(f"http://{address}/api/v2/alerts", body)
             return True
         return False
 
-    with running(tmp_path, "prometheus-alertmanager", *flags) as output:
+    with running(directory, "prometheus-alertmanager", *flags) as output:
         wait_until(accepts_alerts, "Alertmanager listens", explain=output)
-        stored = wait_for_records(urls, "alerts", 2, output)
-    assert sorted(alert["labels"]["alertname"] for alert in stored) == ["a", "b"]
+        yield output
+
+
+@needs("prometheus-alertmanager")
+def test_alertmanager_burst_is_split_into_alerts(urls, tmp_path):
+    names = [f'{number:03} "\n\x1b' for number in range(200)]
+    with running_alertmanager(tmp_path, urls, [{"alertname": name} for name in names]) as output:
+        stored = wait_for_records(urls, "alerts", 200, output)
+    assert sorted(alert["labels"]["alertname"] for alert in stored) == names
+
+
+@pytest.mark.slow
+@needs("prometheus-alertmanager")
+def test_senders_with_one_url_lose_nothing_while_their_node_hangs(tmp_path):
+    hang_s = 12  # Longer than the default timeout of an OTLP exporter.
+    for name in ("python", "alertmanager"):
+        (tmp_path / name).mkdir()
+    code = "for n in range(600): log.warning(n)\nprint('logged', flush=True)"
+    with ProcessCluster(tmp_path, failover=True) as cluster:
+        urls = cluster.start_all().urls[::-1]
+        cluster.wait_voting(S1, S2)
+        cluster.node[S2].send(signal.SIGSTOP)
+        with (
+            running(tmp_path / "python", *python_recipe(urls, "app", code)) as output,
+            running_alertmanager(tmp_path / "alertmanager", urls, [{"alertname": "a"}]),
+        ):
+            wait_until(lambda: "logged" in output(), "logging does not block", explain=output)
+            time.sleep(hang_s)
+            cluster.node[S2].send(signal.SIGCONT)
+            wait_until(lambda: len(entries(urls, "app")) >= 601, "records arrive", explain=output)
+            wait_until(lambda: entries(urls, "alerts"), "the alert arrives")
+        assert (len(entries(urls, "app")), len(entries(urls, "alerts"))) == (601, 1)
+        assert "Failed to export" not in output()
+
+
+def test_records_survive_a_master_with_lower_limits_than_the_forwarding_node():
+    limits = ["--message-bytes-max", "1000", "--batch-entries-max", "3"]
+    records = ["a", "x" * 2000, *"bcdefgh", "y" * 500_000, "i"]
+    with LocalCluster(master_options=limits) as cluster:
+        urls = cluster.urls[::-1]
+        url, body = f"{urls[0]}/ingest/t", json.dumps(records).encode()
+        first, retry = (json.loads(request(url, body, webhook_id="1")) for _ in range(2))
+        stored = [entry["message"] for entry in entries(urls, "t")]
+    assert first == retry
+    assert (first["count"], first["truncated"]) == (11, 2)
+    assert (stored.pop(-2)["bytes"], stored.pop(1)["bytes"]) == (500_000, 2000)
+    assert stored == [*"abcdefghi"]
 
 
 def test_documented_request_of_fluent_bit_is_stored(urls):
