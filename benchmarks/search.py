@@ -19,8 +19,9 @@ from pathlib import Path
 from random import Random
 from urllib.parse import quote, urlsplit
 
+from benchmarks.nodes import benchmark_cluster
 from replog import Client
-from tests.support.cluster import MASTER, ProcessCluster
+from tests.support.cluster import MASTER
 
 ENTRY_COUNT = 200_000
 BATCH_ENTRIES = 100
@@ -99,7 +100,7 @@ def main() -> None:
     queries = ["", *(sys.argv[1:] or QUERIES)]
     with (
         tempfile.TemporaryDirectory() as directory,
-        ProcessCluster(Path(directory), secondaries=0) as cluster,
+        benchmark_cluster(Path(directory), secondaries=0) as cluster,
         Client(cluster.start_all().urls) as client,
     ):
         url, pid = cluster.url(MASTER), cluster.master.pid
