@@ -1,4 +1,4 @@
-"""TLS certificates for test nodes, created with openssl as in docs/operations/deploy.md."""
+"""TLS certificates for test nodes, created with openssl like an operator's own certificates."""
 
 from __future__ import annotations
 
