@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import socket
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -30,6 +31,13 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 MESSAGE_BYTES_MAX = 1 << 20
 BODY_BYTES_MAX = 16 << 20
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    """Nodes that do their own imports. Forked ones would also hold what the fork server loaded."""
+    with ProcessCluster(tmp_path, cold_start=True) as started:
+        yield started.start_all()
 
 
 @pytest.mark.slow
