@@ -20,6 +20,7 @@ class Case(Protocol):
 
     method: str
     query: dict[str, object] | None
+    headers: dict[str, str] | None
 
 
 @schemathesis.hook
@@ -28,6 +29,10 @@ def before_call(context: schemathesis.HookContext, case: Case, kwargs: dict[str,
 
     Only valid values are replaced, and by valid ones, so invalid requests stay invalid.
     """
+    if case.headers and "x-schemathesis-unknown-property" in case.headers:
+        # Schemathesis would check this header's text against its integer schema, and then require
+        # the request to be refused. Other cases test the header.
+        case.headers.pop("Last-Event-ID", None)
     query = case.query
     if query is None:
         return

@@ -6,16 +6,16 @@ from itertools import count
 
 from starlette.types import Receive, Scope, Send
 
-from replog.http.app import LogRoutes
+from replog.http.app import App, LogRoutes
 
-_route = LogRoutes.__call__
+_dispatch = App._dispatch
 _numbers = count()
 
 
-async def _call(routes: LogRoutes, scope: Scope, receive: Receive, send: Send) -> None:
-    assert next(_numbers), "the defect"
-    await _route(routes, scope, receive, send)
+async def _fail_once(app: App, scope: Scope, receive: Receive, send: Send) -> None:
+    assert scope["path"] != "/logs" or next(_numbers), "the defect"
+    await _dispatch(app, scope, receive, send)
 
 
-LogRoutes.__call__ = _call  # type: ignore[method-assign, assignment]
+App._dispatch = _fail_once  # type: ignore[method-assign, assignment]
 LogRoutes.serve_fast_path = lambda *_: None  # type: ignore[method-assign]
