@@ -298,6 +298,7 @@ async def restart_from_backup(nodes, corrupt):
     return await nodes.master("s1")
 
 
+@pytest.mark.slow
 async def test_master_refuses_appends_until_unrecoverable_loss_is_accepted(nodes):
     """The secondary has also lost entry 6, but still has entries 7 and 8."""
     master = await restart_from_backup(nodes, "6")
@@ -321,6 +322,7 @@ async def test_master_recovers_its_tail_from_a_secondary_that_it_repaired(nodes)
     assert (await master.stored("new", w=2)).first_id == 9
 
 
+@pytest.mark.slow
 async def test_restore_drops_entries_hidden_by_damage_only_when_forced(nodes, tmp_path):
     await filled(nodes, "s1", "s2", entries=8)
     directories = {name: nodes.running[name].directory for name in ("s1", "s2")}

@@ -199,6 +199,7 @@ def test_senders_with_one_url_lose_nothing_while_their_node_hangs(tmp_path):
         assert "Failed to export" not in output()
 
 
+@pytest.mark.slow
 def test_records_survive_a_master_with_lower_limits_than_the_forwarding_node():
     limits = ["--message-bytes-max", "1000", "--batch-entries-max", "3"]
     records = ["a", "x" * 2000, *"bcdefgh", "y" * 500_000, "i"]

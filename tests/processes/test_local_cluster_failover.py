@@ -69,6 +69,7 @@ def test_failover_requires_two_secondaries():
         LocalCluster(1, failover=True)
 
 
+@pytest.mark.slow
 def test_health_reports_version_settings_and_a_rejected_token_file(tmp_path):
     tokens = tmp_path / "tokens"
     token = "replog_" + "a" * 43

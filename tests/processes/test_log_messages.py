@@ -91,6 +91,7 @@ def refusals(cluster: ProcessCluster, node: str) -> list[tuple[str, str]]:
     return [line for line in log_records(cluster, node) if line[1].startswith("append refused")]
 
 
+@pytest.mark.slow
 def test_lost_quorum_refused_appends_and_truncation_are_logged(tmp_path: Path) -> None:
     with json_cluster(tmp_path, "--quorum", "majority", "--message-bytes-max", "5") as cluster:
         cluster.start(MASTER)
