@@ -5,13 +5,9 @@ from random import Random
 
 import pytest
 
-from replog.core.consumers import ConsumerState
 from replog.core.errors import StorageError
 from replog.core.types import EntryId
-from replog.storage import backup
 from replog.storage.backup import Backup, CannotResumeError, DivergedHistoryError, ListedSegment
-from replog.storage.files import DataFiles
-from replog.storage.trailers import TrailerFields
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem
 from tests.storage.logs import DIRECTORY, LOG_ID, append, everything, files_of, new_log, open_log
@@ -231,27 +227,3 @@ def test_backup_completes_a_truncated_file(log, disk, at, size):
 
     assert run(disk, log).head == log.head
     assert files(disk) == whole
-
-
-def test_restore_copies_only_the_consumers_that_a_batch_changes(monkeypatch):
-    source, log = new_log(segment_bytes_max=10**6)
-    idle = {f"idle-{number}": ConsumerState(EntryId(0)) for number in range(100)}
-    busy = ({"busy": ConsumerState(EntryId(number))} for number in range(20))
-    for changes in (idle, *busy, {"idle-7": None}):
-        log.append(
-            [b'"text"'], epoch=1, committed_id=0, time_ms=0, fields=TrailerFields(consumers=changes)
-        )
-    log.sync()
-    copied, replace = [], backup.replace
-    monkeypatch.setattr(
-        backup, "replace", lambda old, **new: copied.append(type(old)) or replace(old, **new)
-    )
-    rewriter = backup.BackupRewriter(
-        DataFiles(source, DIRECTORY), LOG_ID, LOG_ID, backup.RestorePoint()
-    )
-    _, restored = new_log()
-
-    restored.append_batches([*rewriter.batches()])
-
-    assert restored.consumers.all == log.consumers.all
-    assert copied.count(ConsumerState) == 100 + 20

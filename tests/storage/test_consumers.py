@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from replog.core.consumers import ConsumerState, FailedEntryAction
 from replog.core.types import EntryId, LogId
-from replog.storage.backup import BackupRewriter, RestorePoint
 from replog.storage.consumers import StoredConsumers, replay_consumer_changes
 from replog.storage.files import DataFiles
 from replog.storage.format import encode_message
 from replog.storage.log import Log
+from replog.storage.rewriter import BackupRewriter, RestorePoint
 from replog.storage.trailers import TrailerFields
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import (

@@ -16,10 +16,11 @@ from replog.core.errors import StorageError
 from replog.core.types import EntryId, Epoch, LogId
 from replog.node.directory import load_state, lock_directory
 from replog.node.restore_from_backup import restore_backup
-from replog.storage.backup import Backup, ListedSegment, RestorePoint
+from replog.storage.backup import Backup, ListedSegment
 from replog.storage.batches import iter_batch_spans
 from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
+from replog.storage.rewriter import RestorePoint
 from replog.storage.trailers import TrailerFields
 from tests.cli.runner import invoke
 from tests.storage.logs import list_of_nodes
