@@ -103,7 +103,7 @@ def tail_has_diverged(fixture: RejoinFixture) -> None:
     fixture.stop(S2)
     if fixture.content(S2) != before or not tail or fixture.quarantined(S2):
         raise Violation("R3: a diverged log was truncated")
-    fixture.wipe(S2)  # as docs/operations/backup.md says
+    fixture.wipe(S2)  # as docs/operations/recovery.md says
     fixture.counts["divergences reported"] += 1
     with _load(fixture):
         fixture.start(S2)
