@@ -9,7 +9,13 @@ from itertools import takewhile
 
 from msgspec.structs import replace
 
-from replog.core.consumers import NO_CONSUMER_CHANGES, ConsumerChanges, Consumers, ConsumerState
+from replog.core.consumers import (
+    BACKUP_CONSUMER_PREFIX,
+    NO_CONSUMER_CHANGES,
+    ConsumerChanges,
+    Consumers,
+    ConsumerState,
+)
 from replog.core.membership import Members
 from replog.core.messages import Batches
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
@@ -56,9 +62,10 @@ class RestorePoint:
 class BackupRewriter:
     """Re-encodes the entries of a backup as batches of a new log, up to a restore point.
 
-    Ids, times, epochs, topics, idempotency keys, authors, salts and consumer offsets are preserved.
-    Consumer leases and memberships are dropped, because they belong to the old cluster. If the
-    first entries are missing, the new log is marked as trimmed.
+    Ids, times, epochs, topics, idempotency keys, authors, salts, segment boundaries and consumer
+    offsets are preserved. Consumer leases, the consumers of backups and memberships are dropped,
+    because they belong to the old cluster. If the first entries are missing, the new log is marked
+    as trimmed.
 
     Attributes:
         end: the last batch of the old log that was restored.
@@ -95,6 +102,11 @@ class BackupRewriter:
         self.has_reached_point = False
         self.omitted_ids = range(0)
         self.had_membership = False
+
+    @property
+    def dropped_consumers(self) -> tuple[str, ...]:
+        """The names of the backups' consumers that the old log had at `end`, in order."""
+        return tuple(sorted(filter(_tracks_backup, self._consumers or ())))
 
     def batches(self) -> Iterator[Batches]:
         """Yield the new batches file by file, stopping at the first one that fails verification."""
@@ -183,6 +195,8 @@ class BackupRewriter:
         before, current = self._written_consumers or {}, {}
         changes: dict[str, ConsumerState | None] = {}
         for name, consumer in self._consumers.items():
+            if _tracks_backup(name):
+                continue  # The new log is in no backup, so retention must not trust the offset.
             if consumer is previous.get(name):
                 current[name] = before[name]
                 continue
@@ -209,18 +223,21 @@ class BackupRewriter:
                 payload[batch.start : batch.stop], self._consumers
             )
             if batch.last_id >= batch.first_id:
-                encoded.append(
-                    self._rewrite_batch(payload, batch, encoded[-1].head if encoded else after)
-                )
+                # Empty batches are dropped, so their seal moves to the last batch with entries.
+                seal = batches[-1].seal and batch.last_id == batches[-1].last_id
+                encoded.append(self._rewrite_batch(payload, batch, after, seal=seal))
+                after = encoded[-1].head
         return encoded
 
-    def _rewrite_batch(self, payload: bytes, batch: BatchSpan, after: Head) -> EncodedBatch:
+    def _rewrite_batch(
+        self, payload: bytes, batch: BatchSpan, after: Head, *, seal: bool
+    ) -> EncodedBatch:
         """Re-encode one batch with the same entries, continuing the hash chain at `after`."""
         header = self._header(after)
         topics = batch.topics
         if topics and not self._topics_from:
             self._topics_from = min(ids[0] for ids in topics.values())
-        self._opens_segment = batch.seal
+        self._opens_segment = seal
         lines = payload[batch.entries_start : batch.entries_stop].split(b"\n")[:-1]
         origin = parse_origin(payload[batch.entries_stop : batch.stop])
         consumers_before = self._written_consumers or {}
@@ -232,7 +249,7 @@ class BackupRewriter:
             epoch=batch.epoch,
             committed_id=batch.committed_id,
             time_ms=parse_time(batch.time),
-            seal=batch.seal,
+            seal=seal,
             header=header,
             fields=TrailerFields(
                 keys=batch.keys,
@@ -243,3 +260,7 @@ class BackupRewriter:
             ),
             consumers_before=consumers_before,
         )
+
+
+def _tracks_backup(consumer_name: str) -> bool:
+    return consumer_name.startswith(BACKUP_CONSUMER_PREFIX)
