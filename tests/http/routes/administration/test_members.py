@@ -130,7 +130,7 @@ def test_node_that_cannot_join_is_refused_with_the_reason(master, secondary, new
     assert "cannot reach a node" in refused(call_members(master, "POST", node="http://127.0.0.1:1"))
     set_identity(newcomer, NEW, log_id=LogId("another"))
     assert "already has a different log" in refused(call_members(master, "POST", node=newcomer.url))
-    set_identity(newcomer, B)
+    set_identity(newcomer, B, log_id=None)
     assert f"already a member, as {secondary.url}" in refused(
         call_members(master, "POST", node=newcomer.url)
     )
@@ -138,6 +138,34 @@ def test_node_that_cannot_join_is_refused_with_the_reason(master, secondary, new
         call_members(master, "POST", node="somewhere"), "bad-field"
     )
     assert len(master.node.membership.nodes) == 3
+
+
+def test_moved_member_leaves_its_old_address_before_it_joins(master, secondary, third, newcomer):
+    make_unreachable(master, third.url)
+    set_identity(newcomer, C)
+    assert "still running" in refused(call_members(master, "POST", node=newcomer.url))
+    set_identity(third, NEW)
+    response = call_members(secondary, "POST", node=newcomer.url)
+    assert (response.status, urls(response)) == (200, [master.url, secondary.url, newcomer.url])
+
+
+def test_moved_member_does_not_join_until_its_removal_is_committed(
+    master, third, newcomer, monkeypatch
+):
+    monkeypatch.setattr("replog.http.routes.administration.members.MOVE_TIMEOUT_S", 0.05)
+    make_unreachable(master, third.url)
+    set_identity(third, NEW)
+    set_identity(newcomer, C)
+    master.node.stale_members = master.node.membership
+    for _ in range(2):
+        refused(call_members(master, "POST", node=newcomer.url), "not-ready")
+        assert newcomer.url not in urls(call_members(master, "GET"))
+
+
+def test_copy_of_the_master_cannot_join(master, newcomer):
+    set_identity(newcomer, A)
+    detail = refused(call_members(master, "POST", node=newcomer.url))
+    assert f"already a member, as {master.url}" in detail
 
 
 def test_removal_that_would_lose_the_quorum_is_refused(master, secondary, third):

@@ -1,0 +1,106 @@
+"""Moving nodes and forcing a promotion, in a cluster with failover, TLS and tokens."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from replog.testing import free_ports
+from tests.support.joined_cluster import JoinedCluster, JoinedNode
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[JoinedCluster]:
+    with JoinedCluster(tmp_path) as cluster:
+        append(cluster, "a", "first")
+        yield cluster
+
+
+def append(cluster: JoinedCluster, node: str, message: str) -> None:
+    body = json.dumps({"message": message, "key": message, "w": "all", "timeout": 5})
+    wait_until(
+        lambda: cluster.request(node, "POST", "/logs", body=body).status_code == 200,
+        f"{message} is on all nodes",
+        explain=cluster.explain,
+    )
+
+
+def members(cluster: JoinedCluster, node: str) -> list[dict]:
+    return cluster.request(node, "GET", "/members").json().get("nodes", [])
+
+
+def change_port(node: JoinedNode, port: int) -> None:
+    node.config.write_text(node.config.read_text().replace(str(node.port), str(port)))
+    node.port = port
+
+
+def test_master_moves_to_a_new_address_but_a_copy_cannot_join(cluster: JoinedCluster) -> None:
+    [url] = [row["url"] for row in members(cluster, "a") if row["master"]]
+    [moved] = [node for node in cluster.node.values() if node.url == url]
+    other = next(node for node in cluster.node.values() if node is not moved)
+    new_port, copy_port = free_ports(2)
+    moved.end(signal.SIGTERM)
+    copy = JoinedNode("copy", cluster.directory, moved.port)
+    shutil.copytree(moved.directory, copy.directory)
+    copy.config.write_text(
+        copy.config.read_text().replace(f"{moved.directory}/", f"{copy.directory}/")
+    )
+    change_port(copy, copy_port)
+    change_port(moved, new_port)
+    moved.start()
+    cluster.wait_live(moved.name)
+    done = cluster.run("members", "add", moved.url, "--url", other.url)
+    assert done.returncode == 0, done.stderr + cluster.explain()
+    cluster.wait_healthy()
+    append(cluster, moved.name, "moved")
+
+    cluster.node["copy"] = copy
+    copy.start()
+    cluster.wait_live("copy")
+    done = cluster.run("members", "add", copy.url, "--url", other.url)
+    assert (done.returncode, "already a member" in done.stderr) == (1, True), done.stderr
+    expected = {cluster.node[name].url for name in "abc"}
+    assert {row["url"] for row in members(cluster, other.name)} == expected
+
+
+def test_all_nodes_move_at_once(cluster: JoinedCluster) -> None:
+    nodes = list(cluster.node.values())
+    for node, port in zip(nodes, free_ports(3), strict=True):
+        node.end(signal.SIGTERM)
+        change_port(node, port)
+    for node in nodes:
+        others = (word for one in nodes if one is not node for word in ("--secondary", one.url))
+        node.start("--role", "master", *others)
+    cluster.wait_healthy()
+    urls = {node.url for node in nodes}
+    wait_until(lambda: {row["url"] for row in members(cluster, "a")} == urls, "all have moved")
+    append(cluster, "b", "moved")
+
+
+def test_lost_nodes_rejoin_as_the_take_over_advises(cluster: JoinedCluster) -> None:
+    a, b, c = cluster.node.values()
+    for node in (a, b, c):
+        node.end(signal.SIGKILL)
+    c.start("--role", "master", "--take-over")
+    wait_until(lambda: "forced a promotion" in c.output(), "c leads", explain=cluster.explain)
+    [warning] = [line for line in c.output().splitlines() if "--take-over forces" in line]
+    assert all(text in warning for text in (a.url, b.url, "stopped", "empty"))
+    wait_until(lambda: cluster.request("c", "GET", "/readyz").status_code == 200, "c is ready")
+    c.end(signal.SIGINT)
+    c.start()  # The service starts it with its usual settings.
+    cluster.wait_live("c")
+    for node in (a, b):
+        node.data.rename(node.directory / "data.lost")
+        node.start()
+    cluster.wait_healthy()
+    append(cluster, "a", "second")
+    entries = cluster.request("b", "GET", "/logs").json()
+    assert [entry["message"] for entry in entries] == ["first", "second"]
