@@ -55,6 +55,7 @@ def test_accepted_loss_quarantines_damaged_bytes_and_appends_resume(tmp_path, ro
 
     kept = b"".join(file.read_bytes() for file in (tmp_path / "quarantine").iterdir())
     assert len(kept) >= len(before) - before.index(rotted), "nothing is ever deleted"
+    assert all("-accepted-loss-" in file.name for file in (tmp_path / "quarantine").iterdir())
     directory = opened(tmp_path)
     assert not directory.log.damage
     assert directory.log.durable.last_id == last_good + 1
