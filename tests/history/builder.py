@@ -14,8 +14,8 @@ M, S1, S2 = NODES = ("http://m:8000", "http://s1:8001", "http://s2:8002")
 class HistoryBuilder:
     """A history in which each operation takes one time unit, unless the test sets its times."""
 
-    def __init__(self, nodes=NODES):
-        self.lines = [NodesRecord(list(nodes))]
+    def __init__(self, nodes=NODES, *, failover=False):
+        self.lines = [NodesRecord(list(nodes), failover=failover)]
         self.moment = 0.0
 
     def now(self):

@@ -319,6 +319,36 @@ def test_checker_finds_exactly_the_planted_violation(kind, plant):
     assert history.kinds() == [kind], finding_texts(history)
 
 
+# fmt: off
+BY_MODE = {  # the findings with a fixed master, and with failover
+    "first node lags": (["stale"], [], lambda h: (
+        h.append("a", id=1, w=2), h.read("a", S1), h.read("", M))),
+    "first node lacks an acknowledged entry": (["too-few-disks"], [], lambda h: (
+        h.append("a", id=1, w=2), h.disks("", "a", "a", snapshot="cut"), h.disks("a", "a", "a"))),
+    "first node has an entry that is truncated later": (["taken-back"], [], lambda h: (
+        h.unknown("x"), h.disks("x", "", "", snapshot="cut"), h.append("a", id=1),
+        h.disks("a", "a", "a"))),
+    "entry with w=1 is on one disk": ([], ["too-few-disks"], lambda h: (
+        h.append("a", id=1, w=1), h.disks("a", "", "", snapshot="cut"), h.disks("a", "a", "a"))),
+    "pending entry is on one disk": ([], ["too-few-disks"], lambda h: (
+        h.pending("a", id=1), h.disks("a", "", "", snapshot="cut"), h.disks("a", "a", "a"))),
+    "entry is lost with the first node's disk": ([], ["lost"], lambda h: (
+        h.append("a", id=1, w=1), h.fault("wiped", M), h.disks("", "", ""))),
+    "linearizable read misses an acknowledged entry": (["stale"], ["stale"], lambda h: (
+        h.append("a", id=1, w=2), h.read("", S1, is_linearizable=True))),
+    "linearizable read misses an entry that was read": (["stale"], ["stale"], lambda h: (
+        h.unknown("a"), h.read("a", S2), h.read("", S1, is_linearizable=True))),
+}
+# fmt: on
+
+
+@pytest.mark.parametrize(("fixed", "elected", "make"), BY_MODE.values(), ids=BY_MODE)
+def test_findings_depend_on_whether_the_master_is_elected(fixed, elected, make):
+    for failover, expected in ((False, fixed), (True, elected)):
+        make(history := HistoryBuilder(failover=failover))
+        assert history.kinds() == expected, finding_texts(history)
+
+
 def test_planted_violations_cover_every_kind():
     assert {kind for kind, _ in PLANTED.values()} == set(FindingKind)
 

@@ -82,6 +82,7 @@ class AppendIndex:
 
     def __init__(self, history: History) -> None:
         """Index the appends. Raise HistoryError if two that are not retries share a message."""
+        self._commit_copies = history.commit_copies
         self.logical_appends: list[LogicalAppend] = []
         self.by_message: dict[str, LogicalAppend] = {}
         by_message, by_key = self.by_message, dict[tuple[str, tuple[str, ...]], LogicalAppend]()
@@ -136,7 +137,7 @@ class AppendIndex:
                 append.returned,
                 append.invoked,
                 logical.log_position + len(logical.messages) - 1,
-                append.w if append.outcome == "ok" else 1,
+                max(append.w if append.outcome == "ok" else 1, self._commit_copies),
                 append,
             )
             for logical in self.logical_appends

@@ -35,7 +35,7 @@ def check_appends(
             yield HistoryFinding(FindingKind.TORN, line_number(logical.first_attempt), text)
         elif logical.retries or logical.first_attempt.first_id not in {logical.log_position, None}:
             yield from _check_reported_ids(logical, log, history, losses)
-    yield from _check_real_time_order(appends, line_number, losses.wiped_at(history.nodes[0]))
+    yield from _check_real_time_order(appends, line_number, losses.master_wiped_at)
 
 
 def _describe_append(logical: LogicalAppend) -> str:

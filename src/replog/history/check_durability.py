@@ -61,8 +61,9 @@ def _check_contents(
 ) -> Iterator[HistoryFinding]:
     """Yield findings for disks whose contents differ from the log.
 
-    Before the final snapshot, a secondary may hold uncommitted entries that will be truncated, so
-    only entries that no client sent are an anomaly there. Corrupted disks are skipped.
+    Before the final snapshot, any node but a fixed master may hold uncommitted entries that will be
+    truncated, so only entries that no client sent are an anomaly there. Corrupted disks are
+    skipped.
     """
     for disk in disks:
         if not is_end and losses.is_corrupt(disk.node, disk.at):
@@ -86,7 +87,7 @@ def _check_contents(
                 )
                 yield HistoryFinding(FindingKind.DIVERGED, line_number, text)
         elif finding is not None and (
-            disk.node == history.nodes[0] or finding.kind is FindingKind.PHANTOM
+            disk.node == history.master or finding.kind is FindingKind.PHANTOM
         ):
             yield finding
 
@@ -176,7 +177,7 @@ def _check_under_replicated(
             for node, last in last_id_by_node.items()
             if last is not None and last >= acknowledgement.last_id
         ]
-        master = last_id_by_node.get(history.nodes[0])
+        master = None if history.master is None else last_id_by_node.get(history.master)
         if len(holders) + unchecked_count >= node_count and (
             master is None or master >= acknowledgement.last_id
         ):

@@ -191,8 +191,8 @@ def check_freshness(
 ) -> Iterator[HistoryFinding]:
     """Yield a finding for each read that lacks entries which its node was required to return.
 
-    A node must return at least what it returned before. The master must also return everything that
-    was acknowledged, or read from any node.
+    A node must return at least what it returned before. A fixed master and a linearizable read must
+    also return everything that was acknowledged, or read from any node.
 
     Args:
         visibility_losses: the faults that allow a node to return less than before.
@@ -201,18 +201,22 @@ def check_freshness(
     acknowledgements = appends.acknowledgements
     reads_by_return_time = sorted(reads, key=lambda read: read.returned or 0.0)
     floors = {node: _ReadLowerBounds() for node in history.nodes}
-    next_ack = next_read = 0
+    next_ack = next_read = committed_id = 0
     for read in sorted(reads, key=lambda read: read.invoked):
         while (
             next_ack < len(acknowledgements) and acknowledgements[next_ack].returned < read.invoked
         ):
             _record_acknowledgement(history, floors, disk_losses, acknowledgements[next_ack])
+            committed_id = max(committed_id, acknowledgements[next_ack].last_id)
             next_ack += 1
         while (
             next_read < len(reads_by_return_time)
             and (reads_by_return_time[next_read].returned or 0.0) < read.invoked
         ):
-            _record_read(history, floors, visibility_losses, reads_by_return_time[next_read])
+            earlier = reads_by_return_time[next_read]
+            _record_read(history, floors, visibility_losses, earlier)
+            if last_observed_id(earlier) >= earlier.first:
+                committed_id = max(committed_id, last_observed_id(earlier))
             next_read += 1
         assert read.returned is not None, read
         floor = floors[read.node]
@@ -228,11 +232,15 @@ def check_freshness(
             )
             yield HistoryFinding(FindingKind.WENT_BACKWARDS, history.line_number(read), text)
         elif floor.acknowledged_id > last and (
-            (read.has_master or read.node == history.nodes[0])
+            (read.has_master or read.node == history.master)
             and floor.acknowledged_since == disk_losses.last_loss_at(read.node, read.returned)
         ):
             text = f"{read.node} returned entries up to id {last}, but "
             text += f"id {floor.acknowledged_id} had already been acknowledged or read"
+            yield HistoryFinding(FindingKind.STALE, history.line_number(read), text)
+        elif read.is_linearizable and committed_id > last and disk_losses.master_wiped_at == -inf:
+            text = f"a linearizable read of {read.node} returned entries up to id {last}, but "
+            text += f"id {committed_id} had already been acknowledged or read"
             yield HistoryFinding(FindingKind.STALE, history.line_number(read), text)
 
 
@@ -252,12 +260,13 @@ def _record_acknowledgement(
     disk_losses: DataLosses,
     acknowledgement: AppendAcknowledgement,
 ) -> None:
-    """Record that later reads of the master must include an acknowledged entry.
+    """Record that later reads of a fixed master must include an acknowledged entry.
 
     If the write concern covered all nodes, the same applies to reads of every node.
     """
     nodes = history.nodes
-    for node in nodes if acknowledgement.node_count >= len(nodes) else nodes[:1]:
+    masters = () if history.master is None else (history.master,)
+    for node in nodes if acknowledgement.node_count >= len(nodes) else masters:
         floor, since = floors[node], disk_losses.last_loss_at(node, acknowledgement.returned)
         if since != floor.acknowledged_since:
             floor.acknowledged_id, floor.acknowledged_since = 0, since
@@ -271,7 +280,7 @@ def _record_read(
     visibility_losses: DataLosses,
     read: ReadRecord,
 ) -> None:
-    """Record that later reads of this node and of the master must include a read's entries."""
+    """Record that later reads of this node and of a fixed master must include a read's entries."""
     assert read.returned is not None, read
     floor, since = floors[read.node], visibility_losses.last_loss_at(read.node, read.returned)
     if since != floor.visible_since:
@@ -279,8 +288,8 @@ def _record_read(
     last = last_observed_id(read)
     if read.invoked > since and last >= read.first:
         floor.visible_id = max(floor.visible_id, last)
-        master = history.nodes[0]
-        if (
+        master = history.master
+        if master is not None and (
             visibility_losses.last_loss_at(master, read.returned)
             == floors[master].acknowledged_since
             == -inf

@@ -44,13 +44,11 @@ def check_history(source: Iterable[bytes]) -> CheckResult:
     """
     history = read_history(source)
     appends = AppendIndex(history)
-    disk_losses = DataLosses(history.faults, history.nodes)
+    disk_losses = DataLosses(history.faults, history.nodes, history.master)
     log = reconstruct_log(history, disk_losses)
     appends.locate_in_log(log.ids_by_message)
     visibility_losses = _visible_entry_losses(history)
-    observations = Observations(
-        history, log, appends, master_wiped_at=disk_losses.wiped_at(history.nodes[0])
-    )
+    observations = Observations(history, log, appends, master_wiped_at=disk_losses.master_wiped_at)
 
     def findings() -> Iterator[HistoryFinding]:
         yield from check_appends(history, log, appends, disk_losses)
@@ -73,15 +71,18 @@ def _visible_entry_losses(history: History) -> DataLosses:
     """Return the faults after which a node may serve fewer entries than it did before.
 
     A secondary must relearn the commit index after it loses power, or after the master's disk is
-    wiped. A master serves all its durable entries, so a power loss does not excuse it.
+    wiped. A fixed master serves all its durable entries, so a power loss does not excuse it.
     """
-    master, *secondaries = history.nodes
+    master = history.master
+    secondaries = [node for node in history.nodes if node != master]
     resets = [
         FaultRecord(fault.at, "lost-power")
         for fault in history.faults
         if fault.what == "wiped" and fault.node in {master, None}
     ]
-    return DataLosses([*history.faults, *resets], history.nodes, power_sensitive=secondaries)
+    return DataLosses(
+        [*history.faults, *resets], history.nodes, master, power_sensitive=secondaries
+    )
 
 
 def _count_records(history: History, entries: int) -> Mapping[str, int]:

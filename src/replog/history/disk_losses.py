@@ -19,7 +19,8 @@ class DataLosses:
 
     Args:
         faults: all faults, in any order. A fault without a node applies to all nodes.
-        nodes: all nodes, the master first.
+        nodes: all nodes.
+        master: the fixed master, or None with failover.
         power_sensitive: the nodes for which a power loss also counts as a loss.
     """
 
@@ -27,9 +28,10 @@ class DataLosses:
         self,
         faults: Sequence[FaultRecord],
         nodes: Sequence[str],
+        master: str | None,
         power_sensitive: Collection[str] = (),
     ) -> None:
-        self._master = nodes[0]
+        self._master = master
         self._times: dict[str, list[float]] = {node: [] for node in nodes}
         self._since: dict[str, list[float]] = {node: [-inf] for node in nodes}
         self._wiped: dict[str, float] = {}
@@ -60,13 +62,18 @@ class DataLosses:
         """Return when `node`'s disk was last wiped, or minus infinity if it never was."""
         return self._wiped.get(node, -inf)
 
+    @property
+    def master_wiped_at(self) -> float:
+        """When a fixed master last lost its disk. With failover, no single disk matters."""
+        return -inf if self._master is None else self.wiped_at(self._master)
+
     def may_have_destroyed(self, append: AppendRecord) -> bool:
         """Return whether faults may have destroyed every acknowledged copy of `append`.
 
         That requires a later wipe of the master's disk, and at least `w` lost disks in total. A
         disk that was corrupt at or after that wipe counts as lost.
         """
-        master_wiped_at = self.wiped_at(self._master)
+        master_wiped_at = self.master_wiped_at
         if master_wiped_at < append.invoked:
             return False
         lost_nodes = [

@@ -24,10 +24,15 @@ PositiveInt = Annotated[int, Meta(ge=1)]
 
 
 class NodesRecord(msgspec.Struct, tag_field="op", tag="nodes", forbid_unknown_fields=True):
-    """The first line: the URLs of all nodes, the master's first."""
+    """The first line: the URLs of all nodes, the master's first.
+
+    Attributes:
+        failover: all nodes are voters and elect their master, so their order has no meaning.
+    """
 
     nodes: list[str]
     format: int = FORMAT_VERSION
+    failover: bool = False
 
 
 class AppendRecord(
@@ -69,6 +74,7 @@ class ReadRecord(msgspec.Struct, tag_field="op", tag="read", forbid_unknown_fiel
         is_whole: False if a limit ended the read, so that more entries may have been visible.
         is_conditional: even a healthy node may refuse or delay this read.
         given_up: when the client stopped waiting, if there was no response.
+        is_linearizable: the read asked for `level=master`.
     """
 
     client: int
@@ -85,6 +91,7 @@ class ReadRecord(msgspec.Struct, tag_field="op", tag="read", forbid_unknown_fiel
     is_whole: bool = True
     is_conditional: bool = False
     given_up: float | None = None
+    is_linearizable: bool = False
 
 
 class FaultRecord(msgspec.Struct, tag_field="op", tag="fault", forbid_unknown_fields=True):

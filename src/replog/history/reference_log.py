@@ -102,7 +102,7 @@ def reconstruct_log(history: History, losses: DataLosses) -> ReferenceLog:
     uncommitted entries. Corrupt disks and data that may have been lost with the master's disk are
     ignored.
     """
-    master = history.nodes[0]
+    master = history.master
     final_disks = [
         disk
         for disk in history.disks
@@ -111,7 +111,7 @@ def reconstruct_log(history: History, losses: DataLosses) -> ReferenceLog:
     if final_disks:
         longest = max(final_disks, key=lambda disk: (len(disk.messages or ()), disk.node == master))
         return ReferenceLog(list(longest.messages or ()), is_final=True)
-    master_wiped_at = losses.wiped_at(master)
+    master_wiped_at = losses.master_wiped_at
     disks = [disk for disk in history.disks if disk.at > master_wiped_at]
     disks = [disk for disk in disks if not losses.is_corrupt(disk.node, disk.at)]
     reads = [read for read in history.reads if read.invoked > master_wiped_at]
