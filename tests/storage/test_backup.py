@@ -6,11 +6,27 @@ from random import Random
 import pytest
 
 from replog.core.errors import StorageError
+from replog.core.membership import Members
 from replog.core.types import EntryId
-from replog.storage.backup import Backup, CannotResumeError, DivergedHistoryError, ListedSegment
+from replog.storage.backup import (
+    Backup,
+    CannotResumeError,
+    DirectoryStore,
+    DivergedHistoryError,
+    ListedSegment,
+)
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem
-from tests.storage.logs import DIRECTORY, LOG_ID, append, everything, files_of, new_log, open_log
+from tests.storage.logs import (
+    DIRECTORY,
+    LOG_ID,
+    TIME_MS,
+    append,
+    everything,
+    files_of,
+    new_log,
+    open_log,
+)
 
 
 @pytest.fixture
@@ -41,7 +57,7 @@ def run(disk, log, committed=None):
         ListedSegment(one.first_id, one.end.head.last_id, one.end.offset, one.end.head.hash.hex())
         for one in found
     ]
-    copy = Backup(disk, DIRECTORY)
+    copy = Backup(DirectoryStore(disk, DIRECTORY))
     copy.extend(LOG_ID, listed, lambda first, start: log.read_segment(first, start, sizes[first]))
     return copy
 
@@ -117,12 +133,26 @@ def test_backup_refuses_a_gap_or_another_log_and_stays_unchanged(source, log, di
     with pytest.raises(CannotResumeError, match=f"entries 4 to {log.first_id - 1} are missing"):
         run(disk, log)
     assert everything(disk) == before
-    copy = Backup(disk, DIRECTORY)
+    copy = Backup(DirectoryStore(disk, DIRECTORY))
     with pytest.raises(CannotResumeError, match="log-1"):
         copy.extend("log-2", [], lambda first, start: b"")
     begun = SimFilesystem(Random(2))  # a new backup begins at the log start
     assert run(begun, log).first_id == log.first_id > 1
     assert run(begun, log).copied_bytes == 0
+
+
+def test_backup_is_not_called_diverged_when_only_a_seal_was_trimmed(disk):
+    source, log = new_log(segment_bytes_max=10**6)
+    log.seal_after_ms = 1000
+    append(log, "old", time_ms=TIME_MS)
+    run(disk, log)
+    append(log, members=Members(0, (), EntryId(1)), time_ms=TIME_MS + 2000)
+    append(log, "new", time_ms=TIME_MS + 2000)
+    log.sync()
+    log.close()
+    lose(source, min(files(source)))
+    with pytest.raises(CannotResumeError, match="seals"):
+        run(disk, open_log(source))
 
 
 def test_backup_keeps_segments_that_the_log_has_removed(source, log, disk):
@@ -157,7 +187,7 @@ def test_backup_refuses_a_node_data_directory_as_its_target(disk):
     disk.make_directory(DIRECTORY)
     disk.open(f"{DIRECTORY}/node.json", writable=True, create=True).close()
     with pytest.raises(CannotResumeError, match="data directory of a node"):
-        Backup(disk, DIRECTORY)
+        Backup(DirectoryStore(disk, DIRECTORY))
 
 
 @pytest.mark.parametrize("ends", [SimFilesystem.end_process, SimFilesystem.lose_power])

@@ -1,9 +1,15 @@
 """`replog backup` against a running node: consumer offsets, file modes and a damaged source."""
 
 import json
+import os
+
+import pytest
 
 from replog import Client
+from replog.cli.node_client import NodeClient
 from replog.storage.consumers import replay_consumer_changes
+from replog.storage.format import format_time
+from replog.storage.node_state import MARKS_FILE_BYTES
 from replog.testing import free_ports
 from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster, call, clean_environment, responds
@@ -46,21 +52,80 @@ def test_backup_has_the_offsets_is_private_and_fails_on_a_damaged_node(tmp_path)
     assert invoke("restore", "--from", backup, tmp_path / "corrupt").exit_code == 1
 
 
-def test_backup_without_marks_is_unsure_until_the_next_backup(tmp_path):
-    backup = tmp_path / "backup"
-    with ProcessCluster(tmp_path, secondaries=0) as cluster:
+@pytest.fixture(scope="module")
+def url(tmp_path_factory):
+    with ProcessCluster(tmp_path_factory.mktemp("node"), secondaries=0) as cluster:
         url = cluster.start_all().urls[0]
         assert invoke("append", "a", "--url", url).exit_code == 0
-        assert invoke("backup", backup, "--url", url).exit_code == 0
-        (backup / "marks").unlink()
+        yield url
 
-        result = invoke("verify", backup)
-        assert (result.exit_code, result.stdout.split()[-1]) == (1, "UNSURE")
-        result = invoke("restore", "--from", backup, tmp_path / "restored")
-        assert (result.exit_code, "marks is missing" in result.stderr) == (0, True)
 
-        assert invoke("backup", backup, "--url", url).exit_code == 0
+@pytest.mark.parametrize("name", ["marks", "consumers.json"])
+def test_backup_without_a_file_is_unsure_until_the_next_backup(url, tmp_path, name):
+    backup = tmp_path / "backup"
+    assert invoke("backup", backup, "--url", url).exit_code == 0
+    (backup / name).unlink()
+
+    result = invoke("verify", backup)
+    assert (result.exit_code, result.stdout.split()[-1]) == (1, "UNSURE")
+    result = invoke("restore", "--from", backup, tmp_path / "restored")
+    assert (result.exit_code, f"{name} is missing" in result.stderr) == (0, True)
+
+    assert invoke("backup", backup, "--url", url).exit_code == 0
     assert invoke("verify", backup).exit_code == 0
+
+
+def test_backup_of_an_earlier_release_needs_no_offsets_until_it_is_extended(url, tmp_path):
+    backup = tmp_path / "backup"
+    assert invoke("backup", backup, "--url", url).exit_code == 0
+    os.truncate(backup / "marks", MARKS_FILE_BYTES)
+    (backup / "consumers.json").unlink()
+
+    assert invoke("verify", backup).exit_code == 0
+    result = invoke("restore", "--from", backup, tmp_path / "restored", "--json")
+    assert json.loads(result.stdout)["warnings"] == []
+
+    assert invoke("backup", backup, "--url", url).exit_code == 0
+    (backup / "consumers.json").unlink()
+    assert invoke("verify", backup).exit_code == 1
+
+
+def test_backup_raises_no_alarm_when_entries_arrive_during_it(url, tmp_path, monkeypatch):
+    request = NodeClient.request
+
+    def append_and_request(*arguments, **options):
+        with Client(url) as client:
+            client.append("more")
+        return request(*arguments, **options)
+
+    monkeypatch.setattr(NodeClient, "request", append_and_request)
+    result = invoke("backup", tmp_path, "--url", url)
+
+    assert (result.exit_code, result.stderr) == (0, "")
+    assert invoke("verify", tmp_path).exit_code == 0
+
+
+def test_restore_warns_only_about_a_time_after_the_last_backup_run(url, tmp_path):
+    backup = tmp_path / "backup"
+    assert invoke("backup", backup, "--url", url).exit_code == 0
+    time_ms = json.loads((backup / "consumers.json").read_text())["snapshot"]["time_ms"]
+
+    def warnings(to_ms):
+        options = ["--to-time", format_time(to_ms).decode(), "--json"]
+        result = invoke("restore", "--from", backup, tmp_path / str(to_ms), *options)
+        return json.loads(result.stdout)["warnings"]
+
+    assert warnings(time_ms) == []
+    [warning] = warnings(time_ms + 1)
+    assert format_time(time_ms).decode() in warning
+
+
+@pytest.mark.parametrize("location", ["gs://logs/orders", "s3:/logs/orders", "file:///backup"])
+@pytest.mark.parametrize("command", [["backup"], ["notary", "--once"], ["restore", "--from", "."]])
+def test_url_is_not_taken_for_a_directory(url, tmp_path, monkeypatch, command, location):
+    monkeypatch.chdir(tmp_path)
+    assert invoke(*command, location, env={"REPLOG_URL": url}).exit_code == 2
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_backup_keeps_the_owner_of_each_consumer(tmp_path):

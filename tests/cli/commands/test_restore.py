@@ -16,7 +16,8 @@ from replog.core.errors import StorageError
 from replog.core.types import EntryId, Epoch, LogId
 from replog.node.directory import load_state, lock_directory
 from replog.node.restore_from_backup import restore_backup
-from replog.storage.backup import Backup, ListedSegment
+from replog.storage.backup import Backup, DirectoryStore, ListedSegment
+from replog.storage.backup_offsets import OffsetSnapshot
 from replog.storage.batches import iter_batch_spans
 from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
@@ -59,7 +60,8 @@ def original(tmp_path_factory):
     log.sync()
     found = log.committed_segments(log.head.last_id)
     sizes = {one.first_id: one.end.offset for one in found}
-    Backup(filesystem, str(directory / "backup")).extend(
+    copy = Backup(DirectoryStore(filesystem, str(directory / "backup")))
+    copy.extend(
         OLD,
         [
             ListedSegment(
@@ -69,6 +71,7 @@ def original(tmp_path_factory):
         ],
         lambda first, start: log.read_segment(first, start, sizes[first]),
     )
+    copy.store_offsets(OffsetSnapshot(log.head.hash.hex(), BEGAN_MS + 12 * HOUR_MS, []))
     log.close()
     return directory / "backup"
 
