@@ -1,0 +1,30 @@
+"""`replog` as it runs on a machine of a drill: with that machine's files, and small segments.
+
+`DRILL_ROOT` is the machine's directory, and `PATCHES` names further `tests.support.patches`.
+"""
+
+from __future__ import annotations
+
+import os
+import pwd
+import sys
+from dataclasses import astuple
+from pathlib import Path
+
+from replog.cli.provisioning import service
+from replog.cli.provisioning.node_files import NodePaths
+from tests.support import patched
+
+
+def main() -> None:
+    root = os.environ["DRILL_ROOT"]
+    os.chdir(os.environ["PWD"])
+    # The fork server's streams remember whether its own files were seekable, but these are pipes.
+    sys.stdin = open(0, closefd=False)  # noqa: SIM115
+    sys.stdout, sys.stderr = (open(fd, "w", buffering=1, closefd=False) for fd in (1, 2))  # noqa: SIM115
+    service.PATHS = NodePaths(*(Path(f"{root}{path}") for path in astuple(service.PATHS)))
+    service.UNIT = Path(f"{root}{service.UNIT}")
+    service.USER = pwd.getpwuid(os.getuid()).pw_name
+    service.check_machine = lambda address: None  # It requires root and an installation in /opt.
+    os.environ[patched.VARIABLE] = f"small_segments {os.environ.get(patched.VARIABLE, '')}"
+    patched.main()

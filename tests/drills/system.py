@@ -1,0 +1,240 @@
+"""The deployed system that a drill acts on: a cluster, and the programs attached to it."""
+
+from __future__ import annotations
+
+import json
+import ssl
+import time
+import uuid
+from collections.abc import Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import Self
+
+import httpx2
+
+import replog
+from tests.drills import programs
+from tests.drills.final_check import Ledger, check_system
+from tests.drills.machines import NODE_NAMES, NODE_SERVICE, Machine, Site
+from tests.drills.manual import Procedure
+from tests.drills.programs import Marker, Program, Sent, read_log
+from tests.drills.systemd import read_environment
+from tests.support.cluster import PROBE_TIMEOUT_S, call, responds
+from tests.support.waiting import DEADLINE_S, wait_until
+
+SEGMENT_BYTES = 64 * 1024
+"""As in `patches.small_segments`, which would patch this process if it were imported."""
+
+
+class System:
+    """The cluster of docs/operations/deploy.md on `a`, `b` and `c`, with eight busy programs.
+
+    Entering the context waits until everything works. Leaving it runs the final check, unless
+    the drill has already failed.
+
+    Args:
+        failover: If false, `a` is a fixed master.
+        settings: The lines that every node gets in its configuration file.
+
+    Attributes:
+        a, b, c, d, e: The machines. `d` and `e` are spares.
+        workstation: Has `cluster.secret`, `replog-ca.pem`, `admin.env` and the programs' tokens.
+        programs: The programs that must be working at the end.
+    """
+
+    def __init__(
+        self, directory: Path, *, failover: bool = True, settings: str = 'keep_age = "30d"'
+    ) -> None:
+        self.has_failover = failover
+        self._settings = settings
+        self.site = Site(directory)
+        self.machines = [self.site.machines[f"{name}.example"] for name in NODE_NAMES]
+        self.a, self.b, self.c, self.d, self.e = self.machines
+        self.workstation = self.site.machines["workstation"]
+        self.procedures: list[Procedure] = []
+        self.programs: list[Program] = []
+        self.ledger = Ledger()
+        self._cleanup = ExitStack()
+
+    def __enter__(self) -> Self:
+        try:
+            self._cleanup.enter_context(self.site)
+            self._deploy()
+            self._attach_programs()
+            self.wait_working()
+        except BaseException as error:
+            self.__exit__(type(error), error, None)
+            raise
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        with self._cleanup:
+            try:
+                if error is None:
+                    check_system(self)
+            except AssertionError as failure:
+                error = failure
+                raise
+            finally:
+                if error is not None:
+                    error.add_note(self.explain())
+
+    def _deploy(self) -> None:
+        self.workstation.run("replog init a.example b.example c.example")
+        for machine in (self.c, self.b, self.a):
+            machine.systemd.before_next_start = partial(self._configure, machine)
+            self.workstation.run(
+                f"ssh root@{machine.name} replog join {machine.name} <cluster.secret"
+            )
+        create = "replog tokens create me admin --config /etc/replog/node.toml"
+        self.workstation.run(f"ssh root@a.example {create} >admin.env")
+        self.wait_caught_up()
+
+    def _configure(self, machine: Machine) -> None:
+        text = machine.config.read_text() + f"{self._settings}\n"
+        machine.config.write_text(text if self.has_failover else text.replace('"new"', '"off"'))
+
+    def _attach_programs(self) -> None:
+        self.writer = programs.Writer(self.workstation)
+        self.conditional_writer = programs.ConditionalWriter(self.workstation)
+        self.sender = programs.IngestionSender(self.workstation)
+        self.relay = programs.OutboxRelay(self.workstation)
+        self._cleanup.callback(self.relay.stop_application)
+        self.consumer = programs.WebhookConsumer(self.workstation)
+        self._cleanup.callback(self.consumer.close_receiver)
+        self.subscriber = programs.Subscriber(self.workstation)
+        self.notary = programs.Notary(self.workstation)
+        self.backup = programs.Backup(self.c)
+        self.producers = (self.writer, self.conditional_writer, self.sender)
+        self.applications = (*self.producers, self.relay, self.consumer, self.subscriber)
+        self.programs = [*self.applications, self.notary, self.backup]
+        for producer in self.producers:
+            self._cleanup.callback(producer.stop)
+        self.create_tokens(*self.applications, self.notary)
+        self.c.run(
+            "replog tokens create backup read --config /etc/replog/node.toml"
+            " >/etc/replog/backup.env\n"
+            "cp /opt/replog/deploy/replog-backup.* /etc/systemd/system/"
+        )
+        for program in self.programs:
+            program.start()
+
+    # --- acting -----------------------------------------------------------------------------
+
+    def procedure(self, page: str, heading: str) -> Procedure:
+        """Return a section of a page in docs/operations. The drill must run all of its steps."""
+        self.procedures.append(Procedure(page, heading, self.workstation))
+        return self.procedures[-1]
+
+    def create_tokens(self, *owners: Program) -> None:
+        """Write a new `NAME.env` for each program. It takes effect at the program's next start."""
+        lines = (f"replog tokens create {one.name} {one.roles} >{one.name}.env" for one in owners)
+        self.workstation.run("\n".join(lines))
+
+    def make_master(self, machine: Machine) -> None:
+        """Transfer the leadership. With failover, a stall can move it again at any time."""
+        if self.master() is not machine:
+            self.workstation.run(f"replog members lead https://{machine.name}:8000")
+
+    def append(self, *, topic: str | None = None, size: int = 0) -> Sent:
+        """Append an entry as the administrator, so that the final check knows it."""
+        key = uuid.uuid4()
+        sent = Sent(f"operator {key}".ljust(size, "."), time.monotonic())
+        self.ledger.sent.append(sent)
+        with self.client() as client:
+            stored = client.append(sent.message, key=key, topic=topic, timeout=DEADLINE_S)
+        assert not stored.is_pending, stored
+        sent.returned, sent.id = time.monotonic(), stored.id
+        return sent
+
+    def fill_segments(self, count: int) -> int:
+        """Append enough to seal `count` segments, and return the last id."""
+        return max(self.append(size=SEGMENT_BYTES).id for _ in range(count + 1))
+
+    def accept_loss(self, survivor: Path) -> None:
+        """Declare that the procedure keeps only the entries in a data directory or backup.
+
+        Call this while no append can succeed. Every entry in `survivor` must be in the final log,
+        and so must everything that is sent later.
+        """
+        sent = [one for program in self.programs for one in program.sent] + self.ledger.sent
+        # The relay still has the rows that it has not begun to send.
+        at_risk = {one.message for one in sent} - self.relay.unsent_rows()
+        self.ledger.accept_loss(read_log(survivor), at_risk)
+
+    # --- observing --------------------------------------------------------------------------
+
+    @property
+    def nodes(self) -> list[Machine]:
+        """The machines whose node is running."""
+        return [machine for machine in self.machines if machine.has_node]
+
+    def client(self) -> replog.Client:
+        admin = read_environment(self.workstation.home / "admin.env")
+        urls = [machine.url for machine in self.nodes]
+        return replog.Client(urls, token=admin["REPLOG_TOKEN"], ca=admin["REPLOG_CA"])
+
+    def _tls(self) -> ssl.SSLContext:
+        return ssl.create_default_context(cafile=self.workstation.home / "replog-ca.pem")
+
+    def health(self, machine: Machine) -> dict:
+        """Return the node's `GET /health`, or {} if it does not serve that yet."""
+        token = read_environment(self.workstation.home / "admin.env")["REPLOG_TOKEN"]
+        url = f"{machine.url}/health"
+        try:
+            response = call("GET", url, token=token, tls=self._tls(), timeout_s=PROBE_TIMEOUT_S)
+        except httpx2.TransportError:
+            return {}
+        return json.loads(response.text) if response.status_code == 200 else {}
+
+    def is_ready(self, machine: Machine, probe: str = "/readyz") -> bool:
+        return responds(machine.url + probe, tls=self._tls())
+
+    def master(self) -> Machine:
+        """Wait until a node accepts appends as the master, and return its machine."""
+
+        def find() -> Machine | None:
+            for machine in self.nodes:
+                health = self.health(machine)
+                if (health.get("role"), health.get("status")) == ("master", "ok"):
+                    return machine
+            return None
+
+        return wait_until(find, "a node is the master")
+
+    def wait_caught_up(self) -> None:
+        """Wait until every running node has caught up and, with failover, votes."""
+        for machine in self.nodes:
+            is_caught_up = partial(self.is_ready, machine, "/readyz?caught_up=1")
+            wait_until(is_caught_up, f"{machine.name} has caught up")
+
+    def wait_working(self, only: Sequence[Program] | None = None) -> Marker:
+        """Append a marker, and wait until all programs have got past it. None may have exited.
+
+        The entries up to the marker may be trimmed afterwards.
+        """
+        sent = self.append(topic=programs.QUIET_TOPIC)
+        marker = Marker(sent.id, sent.message, sent.returned)
+        self.ledger.markers.append(marker)
+
+        def has_passed(program: Program) -> bool:
+            assert program.exit_text() is None, f"{program.name} has exited"
+            return program.has_passed(marker)
+
+        for program in only or self.programs:
+            wait_until(partial(has_passed, program), f"{program.name} works")
+        with self.client() as client:
+            entries = client.read(level="master", timeout=DEADLINE_S)
+            self.ledger.observe({entry.id: entry.message for entry in entries})
+        return marker
+
+    def explain(self) -> str:
+        parts = [f"{machine.name} is {machine.url}" for machine in self.machines]
+        for machine in self.machines:
+            if (journal := machine.systemd.journal(NODE_SERVICE)).exists():
+                state = "running" if machine.has_node else "stopped"
+                parts.append(f"--- {machine.name} ({state})\n{journal.read_text()[-2500:]}")
+        parts += [f"--- {program.name}\n{program.explain()}" for program in self.programs]
+        return "\n".join(parts)

@@ -1,0 +1,167 @@
+"""A stand-in for the systemd of one machine. It runs the unit files that are installed there.
+
+It follows `ExecStart`, `Environment`, `EnvironmentFile`, `StateDirectory` and drop-in files. It
+restarts no service, so a drill notices every crash. tests/deploy checks the units' sandboxes.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import signal
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from tests.drills.processes import ReplogProcess
+
+if TYPE_CHECKING:
+    from tests.drills.machines import Machine
+
+TIMER_INTERVAL_S = 1.5
+"""The pause between two runs of a timer's service, whatever the timer's own schedule is."""
+
+
+def read_environment(path: Path) -> dict[str, str]:
+    lines = re.findall(r"^(\w+)=(.*)$", path.read_text(), re.MULTILINE)
+    return {name: value.strip('"') for name, value in lines}
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """One start of a service. `started_at` is on the monotonic clock."""
+
+    started_at: float
+    process: ReplogProcess
+
+
+class Systemd:
+    """The services and timers of a machine. Any thread may call its methods.
+
+    Attributes:
+        runs: Every start of each service, oldest first.
+        before_next_start: Called once, when a service is about to start.
+    """
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._lock = threading.RLock()
+        self._environment: dict[str, str] = {}
+        self._timers: dict[str, float] = {}
+        """When the service of each active timer was last seen running."""
+        self.runs: dict[str, list[Run]] = defaultdict(list)
+        self.before_next_start: Callable[[], None] | None = None
+
+    def systemctl(self, *arguments: str) -> int:
+        """Perform a `systemctl` command, and return its exit status."""
+        match arguments:
+            case ("start", *units) | ("enable", "--now", *units):
+                return max(map(self._start, map(_full_name, units)))
+            case ("stop", *units) | ("disable", "--now", *units):
+                for unit in units:
+                    self._stop(_full_name(unit))
+            case ("restart", unit):
+                self._stop(_full_name(unit))
+                return self._start(_full_name(unit))
+            case ("reload", unit):
+                self.runs[_full_name(unit)][-1].process.send(signal.SIGHUP)
+            case ("set-environment", *assignments):
+                self._environment.update(word.split("=", 1) for word in assignments)
+            case ("unset-environment", *names):
+                for name in names:
+                    del self._environment[name]
+            case ("daemon-reload",):
+                pass
+            case _:
+                raise AssertionError(f"the stand-in for systemctl does not support {arguments}")
+        return 0
+
+    def is_active(self, service: str) -> bool:
+        runs = self.runs[service]
+        return bool(runs) and runs[-1].process.status is None
+
+    def journal(self, service: str) -> Path:
+        return self._machine.journals / f"{self._machine.name}-{service}.log"
+
+    def fire_timers(self) -> None:
+        with self._lock:
+            for timer, active_at in self._timers.items():
+                service = timer.replace(".timer", ".service")
+                if self.is_active(service):
+                    self._timers[timer] = time.monotonic()
+                elif time.monotonic() > active_at + TIMER_INTERVAL_S:
+                    self._timers[timer] = time.monotonic()
+                    self._launch(service)
+
+    def power_off(self) -> None:
+        with self._lock:
+            self._timers.clear()
+            self._environment.clear()
+            for runs in list(self.runs.values()):
+                if runs:
+                    runs[-1].process.end(signal.SIGKILL)
+
+    def _start(self, unit: str) -> int:
+        with self._lock:
+            settings = self._read_unit(unit)
+            if unit.endswith(".timer"):
+                self._timers.setdefault(unit, time.monotonic())
+                return 0
+            if not self.is_active(unit):
+                self._launch(unit)
+            process = self.runs[unit][-1].process
+        return int(settings["Type"] == ["oneshot"] and process.wait() != 0)
+
+    def _stop(self, unit: str) -> None:
+        with self._lock:
+            self._timers.pop(unit, None)
+            if self.is_active(unit):
+                self.runs[unit][-1].process.end(signal.SIGTERM)
+
+    def _launch(self, service: str) -> None:
+        machine, settings = self._machine, self._read_unit(service)
+        if self.before_next_start is not None:
+            self.before_next_start()
+            self.before_next_start = None
+        for name in " ".join(settings["StateDirectory"]).split():
+            machine.path(f"/var/lib/{name}").mkdir(exist_ok=True)
+        environment = dict(self._environment)
+        for line in settings["Environment"]:
+            environment.update(word.split("=", 1) for word in shlex.split(machine.translate(line)))
+        for name in settings["EnvironmentFile"]:
+            file = machine.path(name.removeprefix("-"))
+            if file.exists() or not name.startswith("-"):
+                environment |= read_environment(file)
+        program, _, words = settings["ExecStart"][-1].partition("replog ")
+        assert program.endswith("bin/"), f"{service} does not run replog"
+        arguments = [
+            argument
+            for word in shlex.split(machine.translate(words))
+            for argument in _expand(word, environment)
+        ]
+        started_at = time.monotonic()
+        process = machine.start_replog(arguments, environment, self.journal(service))
+        self.runs[service].append(Run(started_at, process))
+
+    def _read_unit(self, unit: str) -> dict[str, list[str]]:
+        path = self._machine.path(f"/etc/systemd/system/{unit}")
+        settings: dict[str, list[str]] = defaultdict(list)
+        for file in (path, *sorted(Path(f"{path}.d").glob("*.conf"))):
+            for name, value in re.findall(r"^(\w+)=(.*)$", file.read_text(), re.MULTILINE):
+                settings[name].append(value)
+        return settings
+
+
+def _full_name(unit: str) -> str:
+    return unit if "." in unit else f"{unit}.service"
+
+
+def _expand(word: str, environment: dict[str, str]) -> list[str]:
+    """Expand variables as systemd does: `$NAME` to any number of words, `${NAME}` in place."""
+    if re.fullmatch(r"\$\w+", word):
+        return environment.get(word[1:], "").split()
+    return [re.sub(r"\$\{(\w+)\}", lambda match: environment.get(match[1], ""), word)]
