@@ -126,6 +126,7 @@ class Nodes:
         self.failover: Literal["off", "new"] = "off"
         self.keep_age: float | None = None
         self.keep_entries: int | None = None
+        self.keep_for: tuple[str, ...] = ()
         self.running: dict[str, RunningNode] = {}
 
     async def __aenter__(self) -> Self:
@@ -227,5 +228,6 @@ class Nodes:
             keep_age=self.keep_age,
             keep_bytes=None,
             keep_entries=self.keep_entries,
+            keep_for=self.keep_for,
             followers_max=2_000,
         )

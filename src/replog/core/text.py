@@ -7,6 +7,8 @@ import re
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 """The prefix that Windows programs write before UTF-8 text. It is not part of the text."""
 
+CONSUMER_NAME_PATTERN = re.compile(r"[0-9A-Za-z._:-]{1,64}")
+
 CREDENTIALS_PLACEHOLDER = "USER:PASSWORD"
 
 _CREDENTIALS = re.compile(
