@@ -22,6 +22,7 @@ from tests.drills.manual import Procedure
 from tests.drills.programs import Marker, Program, Sent, read_log
 from tests.drills.systemd import read_environment
 from tests.support.cluster import PROBE_TIMEOUT_S, call, responds
+from tests.support.small_disk import SmallDisk, small_disk
 from tests.support.waiting import DEADLINE_S, wait_until
 
 SEGMENT_BYTES = 64 * 1024
@@ -36,6 +37,7 @@ class System:
 
     Args:
         failover: If false, `a` is a fixed master.
+        disk_size: The size of a tmpfs for each node's data, such as "8m". It requires root.
         settings: The lines that every node gets in its configuration file.
 
     Attributes:
@@ -45,10 +47,17 @@ class System:
     """
 
     def __init__(
-        self, directory: Path, *, failover: bool = True, settings: str = 'keep_age = "30d"'
+        self,
+        directory: Path,
+        *,
+        failover: bool = True,
+        disk_size: str | None = None,
+        settings: str = 'keep_age = "30d"',
     ) -> None:
         self.has_failover = failover
         self._settings = settings
+        self._disk_size = disk_size
+        self.disks: dict[Machine, SmallDisk] = {}
         self.site = Site(directory)
         self.machines = [self.site.machines[f"{name}.example"] for name in NODE_NAMES]
         self.a, self.b, self.c, self.d, self.e = self.machines
@@ -60,6 +69,9 @@ class System:
 
     def __enter__(self) -> Self:
         try:
+            for machine in (self.a, self.b, self.c) if self._disk_size else ():
+                disk = small_disk(machine.data, size=self._disk_size)
+                self.disks[machine] = self._cleanup.enter_context(disk)
             self._cleanup.enter_context(self.site)
             self._deploy()
             self._attach_programs()
@@ -113,11 +125,7 @@ class System:
         for producer in self.producers:
             self._cleanup.callback(producer.stop)
         self.create_tokens(*self.applications, self.notary)
-        self.c.run(
-            "replog tokens create backup read --config /etc/replog/node.toml"
-            " >/etc/replog/backup.env\n"
-            "cp /opt/replog/deploy/replog-backup.* /etc/systemd/system/"
-        )
+        self.backup.install()
         for program in self.programs:
             program.start()
 
