@@ -12,11 +12,12 @@ from replog.storage import trailers
 from replog.storage.batches import encode_batch
 from replog.storage.consumers import encode_snapshot, replay_consumer_changes
 from replog.storage.format import encode_message, header_line
-from replog.storage.trailers import TrailerFields
+from replog.storage.trailers import Erasure, TrailerFields
 from tests.storage.logs import LOG_ID, TIME_MS, append_durably, list_of_nodes, new_log
 
 NAMES = (
     *("batch", "first", "salt", "by", "keys", "topics", "consumers", "must", "seal", "prev"),
+    *("salts", "erased", ',"must":{"erased":'),
     *("a", "ab", "1", ":", ":[1],", ",", "],", '"', "\\", "é", "\x7f", ',"keys":{"1":"k"}'),
     *(',"by":"a",', ',"topics":{"a":[1]}', "x" * 255),
 )
@@ -42,6 +43,11 @@ def random_fields(random, ids):
             for name in random.sample(NAMES, random.choice([0, 0, 1, 4]))
         },
     }
+    fields["erasure"] = None
+    if erased_ids := some(ids):
+        salts = ["0" * 32 if id_ in erased_ids else random.randbytes(16).hex() for id_ in ids]
+        hashes = {entry_id: random.randbytes(32).hex() for entry_id in erased_ids}
+        fields |= {"erasure": Erasure(hashes, "".join(salts) * bool(fields["salt"])), "salt": b""}
     assert tuple(fields) == TrailerFields.__struct_fields__, "give the new field random values"
     return TrailerFields(**fields)
 
@@ -66,6 +72,7 @@ def check_shortcuts(random):
     parsed = trailers.parse_trailer(line)
     written = fields.keys, fields.topics, fields.members
     assert (parsed.keys, parsed.topics, parsed.members) == written
+    assert parsed.erasure == trailers.parse_erasure(line) == fields.erasure
 
     assert trailers.find_trailer(payload, 0, 0) == (start, parsed, len(payload))
     assert trailers.TRAILER_LINE_PATTERN.findall(payload, payload.index(b"\n")) == [line]

@@ -1,4 +1,4 @@
-"""Rewrite the batches of a backup as a new log, for a restore."""
+"""Rewrite the batches of a backup as a new log, for a restore or an erasure."""
 
 from __future__ import annotations
 
@@ -29,11 +29,12 @@ from replog.storage.batches import (
     verify_strictly,
 )
 from replog.storage.consumers import encode_snapshot, replay_consumer_changes
+from replog.storage.erasure import ErasurePlan
 from replog.storage.files import (
     DataFiles,
     FileRange,
 )
-from replog.storage.format import header_line, parse_time
+from replog.storage.format import header_line, parse_header, parse_time
 from replog.storage.origins import Origins, encode_origins, origins_after_restore, parse_origins
 from replog.storage.survey import list_segments
 from replog.storage.trailers import TrailerFields, parse_origin
@@ -65,7 +66,7 @@ class BackupRewriter:
     Ids, times, epochs, topics, idempotency keys, authors, salts, segment boundaries and consumer
     offsets are preserved. Consumer leases, the consumers of backups and memberships are dropped,
     because they belong to the old cluster. If the first entries are missing, the new log is marked
-    as trimmed.
+    as trimmed. Earlier erasures are preserved, and `erasure_plan` adds more.
 
     Attributes:
         end: the last batch of the old log that was restored.
@@ -81,7 +82,11 @@ class BackupRewriter:
         new_log_id: LogId,
         point: RestorePoint,
         offsets: OffsetSnapshot | None = None,
+        *,
+        erasure_plan: ErasurePlan | None = None,
     ) -> None:
+        self._erasure_plan = erasure_plan
+        self._has_erasures = erasure_plan is not None
         self._offsets = offsets
         self._disk = disk
         self._old_log_id, self._new_log_id = old_log_id, new_log_id
@@ -123,6 +128,10 @@ class BackupRewriter:
             self.had_membership |= (
                 run.stop.members is not None and run.stop.members.sequence_number > 0
             )
+            if run.batches:
+                self._has_erasures |= parse_header(
+                    payload[: run.batches[0].entries_start]
+                ).has_erasures
             self._extend_origins(payload, run.batches)
             encoded = self._rewrite_file(payload, run.batches, after)
             if encoded:
@@ -180,6 +189,7 @@ class BackupRewriter:
             origins=encode_origins(self._origins),
             topics_from=self._topics_from,
             consumers=encode_snapshot(self._written_consumers),
+            has_erasures=self._has_erasures,
         )
 
     def _take_consumer_changes(self) -> ConsumerChanges:
@@ -201,6 +211,8 @@ class BackupRewriter:
                 current[name] = before[name]
                 continue
             current[name] = replace(consumer, lease="", holder="")
+            if self._erasure_plan is not None:
+                current[name] = self._erasure_plan.erase_errors(current[name])
             if current[name] != before.get(name):
                 changes[name] = current[name]
         changes |= dict.fromkeys(sorted(before.keys() - current.keys()))
@@ -241,23 +253,26 @@ class BackupRewriter:
         lines = payload[batch.entries_start : batch.entries_stop].split(b"\n")[:-1]
         origin = parse_origin(payload[batch.entries_stop : batch.stop])
         consumers_before = self._written_consumers or {}
+        messages = [line[line.index(_MESSAGE_FIELD) + len(_MESSAGE_FIELD) : -1] for line in lines]
+        fields = TrailerFields(
+            keys=batch.keys,
+            topics=topics,
+            authors=origin.authors,
+            salt=unhexlify(origin.salt),
+            consumers=self._take_consumer_changes(),
+            erasure=batch.erasure,
+        )
+        if self._erasure_plan is not None:
+            messages, fields = self._erasure_plan.erase_batch(payload, batch, messages, fields)
         return encode_batch(
             after=after,
-            messages=[
-                line[line.index(_MESSAGE_FIELD) + len(_MESSAGE_FIELD) : -1] for line in lines
-            ],
+            messages=messages,
             epoch=batch.epoch,
             committed_id=batch.committed_id,
             time_ms=parse_time(batch.time),
             seal=seal,
             header=header,
-            fields=TrailerFields(
-                keys=batch.keys,
-                topics=topics,
-                authors=origin.authors,
-                salt=unhexlify(origin.salt),
-                consumers=self._take_consumer_changes(),
-            ),
+            fields=fields,
             consumers_before=consumers_before,
         )
 

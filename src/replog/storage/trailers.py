@@ -50,6 +50,8 @@ from replog.storage.format import (
 )
 
 SALT_BYTES = 16
+SALT_DIGITS = 2 * SALT_BYTES
+ERASED_SALT = "0" * SALT_DIGITS
 TRAILER_PREFIX = b'{"batch":{'
 NEWLINE_AND_TRAILER_PREFIX = b"\n" + TRAILER_PREFIX
 LINE_END = b'"}}\n'
@@ -109,6 +111,7 @@ _TRAILER_FIXED_FIELDS = frozenset(("first", "last", "epoch", "commit", "time", "
 _KEYS_FIELD = b',"keys":'
 _TOPICS_FIELD = b',"topics":'
 _CONSUMERS_FIELD = b',"consumers":'
+_ERASED_FIELD = b',"must":{"erased":'
 _SEAL_FIELD = b',"seal":true'
 
 # Recovery looks for these parts of a trailer in corrupt data, which no parser accepts.
@@ -131,12 +134,30 @@ class IncompleteBatch(Exception):
     """The buffer ends before the trailer of the current batch is complete."""
 
 
+class Erasure(msgspec.Struct, frozen=True):
+    """What a batch with erased entries stores, so that its Merkle tree leaves stay the same.
+
+    Attributes:
+        leaf_hashes: the original leaf hash of each erased entry, in hex.
+        salts: the `SALT_DIGITS` of each entry's own salt, or `ERASED_SALT`. They replace the
+            batch's salt, and are "" if it had none.
+    """
+
+    leaf_hashes: dict[EntryId, Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]]
+    salts: Annotated[str, Meta(pattern=r"^[0-9a-f]*\Z")]
+
+    def salt_at(self, index: int) -> str:
+        """Return the salt of the entry at this position in the batch, counted from 0."""
+        return self.salts[index * SALT_DIGITS : (index + 1) * SALT_DIGITS]
+
+
 class TrailerFields(msgspec.Struct, frozen=True, gc=False):
     """The optional fields that the writer of a batch puts in its trailer.
 
     Attributes:
         salt: `SALT_BYTES` random bytes; see `BatchOrigin.salt`.
         members: a new membership. A batch that has one has no entries.
+        erasure: excludes `salt`.
     """
 
     keys: Mapping[EntryId, str] = NO_KEYS
@@ -145,6 +166,7 @@ class TrailerFields(msgspec.Struct, frozen=True, gc=False):
     salt: bytes = b""
     members: Members | None = None
     consumers: ConsumerChanges = NO_CONSUMER_CHANGES
+    erasure: Erasure | None = None
 
 
 NO_TRAILER_FIELDS: Final = TrailerFields()
@@ -165,6 +187,7 @@ class Trailer(msgspec.Struct, frozen=True, gc=False):
     unknown_required_fields: tuple[str, ...] = ()
     members: Members | None = None
     encoded_topics: bytes = b""
+    erasure: Erasure | None = None
 
     @property
     def topics(self) -> Topics:
@@ -200,6 +223,7 @@ _decode_timestamp = msgspec.json.Decoder(dict[str, _FirstIdAndTime]).decode
 # msgspec inspects a type on first use, and crashes if two threads do that at once. Inspect it here,
 # because an import runs in one thread.
 msgspec.json.Decoder(Members)
+msgspec.json.Decoder(Erasure)
 
 
 class StoredConsumer(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -247,7 +271,7 @@ def trailer_until_hash(
     """
     first_id = EntryId(after.last_id + 1)
     return (
-        b'{"batch":{"first":%d,"last":%d,"epoch":%d,"commit":%d,"time":"%b"%b%b%b%b%b%b%b'
+        b'{"batch":{"first":%d,"last":%d,"epoch":%d,"commit":%d,"time":"%b"%b%b%b%b%b%b%b%b'
         b',"prev":"%b","hash":"'
         % (
             first_id,
@@ -261,6 +285,7 @@ def trailer_until_hash(
             _TOPICS_FIELD + _encode_topics(fields.topics) if fields.topics else b"",
             encode_consumers(fields.consumers, consumers_before) if fields.consumers else b"",
             encode_members(fields.members) if fields.members else b"",
+            _encode_erasure(fields.erasure) if fields.erasure else b"",
             _SEAL_FIELD if seal else b"",
             after.hash.hex().encode(),
         )
@@ -270,6 +295,11 @@ def trailer_until_hash(
 def _encode_authors(authors: Authors, first_id: EntryId) -> bytes:
     [(since, name), *others] = authors
     return b',"by":' + _encode_json(authors if others or since != first_id else name)
+
+
+def _encode_erasure(erasure: Erasure) -> bytes:
+    hashes = _encode_json(dict(sorted(erasure.leaf_hashes.items())))
+    return b',"salts":"%b"%b%b}' % (erasure.salts.encode(), _ERASED_FIELD, hashes)
 
 
 def _encode_keys(keys: Mapping[EntryId, str]) -> bytes:
@@ -329,6 +359,10 @@ def parse_trailer(line: bytes) -> Trailer:
     seal = optional_fields.get("seal", False)
     if "seal" in optional_fields and seal is not True:
         raise MalformedLineError('the trailer\'s "seal" field must be true if it is present')
+    erasure = _parse_erasure(optional_fields, rest, first=int(first), last=int(last))
+    unknown_fields, members = (
+        ((), None) if erasure else parse_required_fields(optional_fields, rest)
+    )
     return Trailer(
         EntryId(int(first)),
         EntryId(int(last)),
@@ -339,9 +373,38 @@ def parse_trailer(line: bytes) -> Trailer:
         hash_,
         bool(seal),
         _parse_keys(optional_fields, first=int(first), last=int(last)),
-        *parse_required_fields(optional_fields, rest),
+        unknown_fields,
+        members,
         _reencode_topics(optional_fields),
+        erasure,
     )
+
+
+def _parse_erasure(
+    optional_fields: Mapping[str, object], rest: bytes, *, first: int, last: int
+) -> Erasure | None:
+    """Return the erasure if "must" holds it and nothing else, which a later version may add."""
+    required_fields = optional_fields.get("must")
+    if not isinstance(required_fields, dict) or required_fields.keys() != {"erased"}:
+        return None
+    fields = {"leaf_hashes": required_fields["erased"], "salts": optional_fields.get("salts")}
+    try:
+        erasure = msgspec.convert(fields, Erasure, str_keys=True)
+    except (msgspec.ValidationError, UnicodeEncodeError) as error:
+        raise MalformedLineError(
+            f'the trailer\'s "erased" or "salts" is invalid: {error}'
+        ) from error
+    ids = erasure.leaf_hashes.keys()
+    if not ids or not first <= min(ids) <= max(ids) <= last:
+        raise MalformedLineError('the trailer\'s "erased" must list ids of its own batch')
+    if len(erasure.salts) not in {0, (last + 1 - first) * SALT_DIGITS}:
+        raise MalformedLineError('the trailer\'s "salts" must have one salt for each entry')
+    erased_salts = {erasure.salt_at(entry_id - first) for entry_id in ids}
+    if "salt" in optional_fields or erased_salts - {"", ERASED_SALT}:
+        raise MalformedLineError("the trailer still has the salt of an erased entry")
+    if _encode_erasure(erasure) not in rest:
+        raise MalformedLineError('the trailer\'s "salts" and "erased" are not in canonical form')
+    return erasure
 
 
 def _parse_keys(
@@ -558,6 +621,11 @@ def parse_origin(line: bytes) -> BatchOrigin:
     except msgspec.ValidationError:
         timestamp = _decode_timestamp(line)["batch"]
         return BatchOrigin(timestamp.first, timestamp.time)
+
+
+def parse_erasure(line: bytes) -> Erasure | None:
+    """Return the erasure in a trailer, if it has one. Raises: MalformedLineError."""
+    return parse_trailer(line).erasure if _ERASED_FIELD in line else None
 
 
 def hash_of_trailer(window: bytes, start: int, last: EntryId) -> bytes | None:
