@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Generator, Iterator
 from contextlib import closing
+from typing import Final
 
 from replog.cli.node_client import REQUEST_TIMEOUT_S, NodeClient
 from replog.cli.output import ExitCode, fail
@@ -20,6 +21,10 @@ from replog.client.wire import (
     path_with_query,
 )
 from replog.notary.export import Leaf
+from replog.storage.entry_metadata import is_erased_leaf
+
+_MARGIN_SEARCH_ENTRIES_MAX: Final = 4096
+"""The most entries that one request reads while searching for an entry that was not erased."""
 
 
 class ExportSelection:
@@ -92,12 +97,14 @@ class ExportSelection:
     def leaves(self) -> Iterator[Leaf]:
         """Yield the Merkle tree leaves of the period's entries that the notary has signed.
 
-        Without a topic filter, the entries just before and after the period are included, to prove
-        that it is complete.
+        Without a topic filter, the entries up to the nearest intact one before and after the period
+        are included, to prove that it is complete. An erased entry has no time that could prove it.
         """
-        margin = 1 if self._topic is None else 0
-        start = max(self._period.start - margin, self._available_ids.start)
-        stop = min(self._period.stop + margin, self._available_ids.stop, self._signed_id + 1)
+        signed_stop = min(self._available_ids.stop, self._signed_id + 1)
+        start, stop = self._period.start, min(self._period.stop, signed_stop)
+        if self._topic is None:
+            start -= self._margin(range(start - 1, self._available_ids.start - 1, -1))
+            stop += self._margin(range(stop, signed_stop))
         next_id = start
         for leaf in self._read_leaves(range(start, stop)):
             if self._topic is None and leaf.id != next_id:
@@ -108,6 +115,18 @@ class ExportSelection:
             fail(
                 f"{self._node.url} did not return entry {next_id}: try again", ExitCode.ENVIRONMENT
             )
+
+    def _margin(self, ids: range) -> int:
+        """Count `ids`, which may descend, up to and including the first that was not erased."""
+        count = 0
+        while window := ids[count : count + min(count + 1, _MARGIN_SEARCH_ENTRIES_MAX)]:
+            leaves = self._read_leaves(range(min(window), max(window) + 1))
+            erased_ids = {leaf.id for leaf in leaves if is_erased_leaf(leaf.data)}
+            for entry_id in window:
+                count += 1
+                if entry_id not in erased_ids:
+                    return count
+        return count
 
     def _read_leaves(self, ids: range) -> Generator[Leaf, None, None]:
         if not ids:

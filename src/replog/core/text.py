@@ -1,8 +1,10 @@
-"""Helpers for checking and displaying untrusted text."""
+"""Helpers for checking and displaying untrusted text, and for listing ids in messages."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
+from itertools import groupby
 
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 """The prefix that Windows programs write before UTF-8 text. It is not part of the text."""
@@ -65,3 +67,12 @@ def printable(text: str) -> str:
     return "".join(
         character if character.isprintable() else repr(character)[1:-1] for character in text
     )
+
+
+def describe_ids(ids: Collection[int]) -> str:
+    """Name every one of the distinct `ids`: `entry 3`, or `entries 3, 5 to 9, 12`."""
+    parts = []
+    for _, run in groupby(enumerate(sorted(ids)), key=lambda pair: pair[1] - pair[0]):
+        first, *others = (entry_id for _, entry_id in run)
+        parts.append(f"{first} to {others[-1]}" if others else str(first))
+    return f"{'entry' if len(ids) == 1 else 'entries'} {', '.join(parts)}"

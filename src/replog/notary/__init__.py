@@ -7,6 +7,7 @@ service      the signing loop, the witnesses and the metrics
 store        the key and the checkpoints on disk
 directory    the layout of the directory, and durable writes
 rebuild      rebuilds lost or damaged tiles from the log
+erasures     the operator's consent to erased entries
 merkle       the Merkle tree (RFC 6962), stored in tiles
 signing      signed notes with Ed25519
 checkpoints  the checkpoint format

@@ -5,6 +5,7 @@ DISK. A public file may be served to anyone, because none of them contains an en
     key                            the private key                              private
     place                          how far the log has been read                private
     gaps                           the entries that have a placeholder leaf     private
+    erased                         the erased entries that were accepted        private
     verifier-key                   the public key                               public
     checkpoint                     the newest checkpoint                        public
     checkpoints/HOUR               the first checkpoint of each hour            public

@@ -25,13 +25,12 @@ from replog.notary.merkle import (
     ReadFile,
     Tree,
     TreeBuilder,
-    leaf_hash,
     node_hash,
     read_unverified_tile,
     split_point,
 )
 from replog.storage.backup import SegmentListing
-from replog.storage.entry_metadata import MERKLE_LEAF_FIELDS, entry_lines_with_metadata
+from replog.storage.entry_metadata import leaf_hashes
 from replog.verified_reader import VerifiedReader
 
 STAGING_DIRECTORY: Final = "rebuild"
@@ -143,12 +142,7 @@ async def _build_staged_tiles(
                 "before the last signed entry"
             )
         for batch in batches:
-            add(
-                [
-                    leaf_hash(entry)
-                    for entry in entry_lines_with_metadata(payload, batch, MERKLE_LEAF_FIELDS)
-                ]
-            )
+            add(leaf_hashes(payload, batch))
     staging.write_full_tiles(builder)
     # Proofs against older checkpoints need the partial tiles of smaller trees.
     staging.write_all(builder.partial_tiles(include_smaller=True))
