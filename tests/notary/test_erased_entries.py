@@ -1,0 +1,176 @@
+"""An erasure keeps the proofs of other entries valid, and is visible to the notary and auditors."""
+
+import json
+import runpy
+import shutil
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from replog import Client
+from replog.storage import erasure
+from replog.storage.format import parse_time
+from tests.cli.runner import invoke
+from tests.support.cluster import MASTER, ProcessCluster, call
+from tests.support.previous_release import extract_previous_release
+from tests.support.waiting import wait_until
+
+
+@dataclass(frozen=True)
+class ErasedLog:
+    """A running node whose entries 3, 4 and 6 of 8 were erased after they were signed.
+
+    Attributes:
+        directory: has the notary from before the erasure, and its export `earlier`.
+        times: the time of each entry, by id.
+    """
+
+    url: str
+    directory: Path
+    key: str
+    times: dict[int, str]
+
+
+def sign(notary, url, *options):
+    return invoke("notary", notary, "--url", url, "--once", *options)
+
+
+def erase(cluster, *options):
+    data, old = cluster.master.data, cluster.master.data.with_name("old")
+    cluster.stop(MASTER)
+    shutil.rmtree(old, ignore_errors=True)
+    result = invoke("erase", data.rename(old), data, *options)
+    assert result.exit_code == 0, result.output
+    cluster.start_all()
+
+
+@pytest.fixture(scope="module")
+def log(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("erased")
+    with ProcessCluster(directory, secondaries=0).start_all() as cluster:
+        url, notary = cluster.urls[0], directory / "notary"
+
+        def times():
+            entries = cluster.request(MASTER, "GET", "/logs?with=time").json()
+            return {entry["id"]: entry["time"] for entry in entries}
+
+        with Client(url) as client:
+            for number in range(1, 9):
+                client.append(f"text {number}", topic="user" if number in {4, 6} else "orders")
+                next_s = (parse_time(times()[number].encode()) + 1) / 1000
+                wait_until(lambda next_s=next_s: time.time() > next_s, "the next millisecond")
+        key = sign(notary, url).stdout.split()[-1]
+        invoke("export", directory / "earlier", "--notary", notary, "--url", url)
+        erase(cluster, "--id", 3, "--topic", "user")
+        yield ErasedLog(url, directory, key, times())
+
+
+@pytest.fixture
+def notary(log, tmp_path):
+    return shutil.copytree(log.directory / "notary", tmp_path / "notary")
+
+
+def export(log, path, *options):
+    return invoke("export", path, "--notary", log.directory / "notary", "--url", log.url, *options)
+
+
+def test_notary_lists_all_erased_ids_and_stops_until_they_are_accepted(log, notary):
+    checkpoint = (notary / "checkpoint").read_text()
+
+    for _ in range(2):
+        result = sign(notary, log.url)
+        assert (result.exit_code, "erased entries 3 to 4, 6." in result.stderr) == (7, True)
+    assert (notary / "checkpoint").read_text() == checkpoint
+
+    result = sign(notary, log.url, "--accept-erased")
+    assert (result.exit_code, "erasure of entries 3 to 4, 6" in result.stderr) == (0, True)
+    assert (notary / "checkpoint").read_text().split()[:3] == checkpoint.split()[:3]
+
+    shutil.rmtree(notary / "tile")
+    (notary / "place").unlink()
+    assert sign(notary, log.url).exit_code == 0
+
+
+def test_lost_tiles_or_a_new_notary_do_not_replace_the_consent(log, notary, tmp_path):
+    shutil.rmtree(notary / "tile")
+    (notary / "erased").write_bytes(b"\xff")
+
+    assert [sign(path, log.url).exit_code for path in (notary, tmp_path / "new")] == [7, 7]
+
+
+def test_accept_erased_needs_once(log, notary):
+    assert invoke("notary", notary, "--url", log.url, "--accept-erased").exit_code == 2
+
+
+def test_erased_entry_cannot_be_proved(log, notary):
+    result = invoke("prove", 3, "--notary", notary, "--url", log.url)
+
+    assert (result.exit_code, result.stderr) == (1, "replog: entry 3 was erased\n")
+
+
+def test_search_finds_the_placeholder_and_not_the_text(log):
+    def found(text):
+        return [entry["id"] for entry in call("GET", f"{log.url}/logs?contains={text}").json()]
+
+    assert (found("text"), found("erased")) == ([1, 2, 5, 7, 8], [3, 4, 6])
+
+
+@pytest.mark.parametrize(
+    ("entry_id", "ids", "erased"),
+    [(5, [2, 5, 7], "entries 3 to 4, 6 were"), (2, [1, 2, 5], "entries 3 to 4 were")],
+)
+def test_export_extends_to_intact_entries_and_names_the_erased_ones(
+    log, tmp_path, entry_id, ids, erased
+):
+    path = tmp_path / "export"
+
+    result = export(log, path, "--since", log.times[entry_id], "--until", log.times[entry_id + 1])
+
+    lines = map(json.loads, (path / "entries.jsonl").read_text().splitlines())
+    assert [line["id"] for line in lines if "id" in line] == ids
+    assert f"{erased} erased" in result.stderr
+    assert f"{erased} erased" in (path / "README.txt").read_text()
+    assert invoke("verify", path, "--key", log.key).exit_code == 0
+
+
+def test_export_of_an_erased_topic_fails_and_names_the_entries(log, tmp_path):
+    result = export(log, tmp_path / "export", "--topic", "user")
+
+    assert (result.exit_code, "entries 4, 6 were erased" in result.stderr) == (1, True)
+
+
+def test_verifier_of_the_previous_release_accepts_exports_from_before_and_after(log, tmp_path):
+    verifier = runpy.run_path(extract_previous_release(tmp_path) / "replog/notary/verify.py")
+    assert export(log, tmp_path / "later").exit_code == 0
+
+    for path, hidden in ((log.directory / "earlier", 0), (tmp_path / "later", 3)):
+        code, report = verifier["main"](log.key, str(path))
+        assert (code, f"1 to 8, of which {hidden} appear" in report) == (0, True), report
+
+
+@pytest.mark.slow
+def test_consent_covers_neither_a_later_erasure_nor_a_changed_entry(tmp_path):
+    with ProcessCluster(tmp_path, secondaries=0).start_all() as cluster:
+        url, notary = cluster.urls[0], tmp_path / "notary"
+        with Client(url) as client:
+            client.append_many(["a", "b", "c"])
+        assert sign(notary, url).exit_code == 0
+        erase(cluster, "--id", 1)
+        assert sign(notary, url, "--accept-erased").exit_code == 0
+        erase(cluster, "--id", 2)
+        result = sign(notary, url)
+        assert (result.exit_code, "erased entry 2." in result.stderr) == (7, True)
+
+        with pytest.MonkeyPatch.context() as patches:
+            patches.setattr(erasure, "ERASED_MESSAGE", b'"refund approved"')
+            erase(cluster, "--id", 3)
+        result = sign(notary, url, "--accept-erased")
+        assert (result.exit_code, "entry 3 is not the one" in result.stderr) == (7, True)
+        assert json.loads((notary / "erased").read_text()) == [1]
+
+        erase(cluster, "--id", 3)  # Erasing the forged entry must not restore its signed hash.
+        assert sign(notary, url, "--accept-erased").exit_code == 7
+        assert invoke("prove", 3, "--notary", notary, "--url", url).exit_code == 7
+        assert invoke("export", tmp_path / "all", "--notary", notary, "--url", url).exit_code == 7
