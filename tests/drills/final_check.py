@@ -29,16 +29,20 @@ class Ledger:
         sent: The operator's own appends.
         entries: The committed messages that were seen, by id. They stand in for trimmed entries.
         losable: The messages that a procedure is documented to lose.
+        erased_ids: The entries that must now be the placeholder. `entries` keeps their old text.
     """
 
     sent: list[Sent] = field(default_factory=list)
     markers: list[Marker] = field(default_factory=list)
     entries: dict[int, str] = field(default_factory=dict)
     losable: set[str] = field(default_factory=set)
+    erased_ids: set[int] = field(default_factory=set)
 
     def observe(self, entries: Mapping[int, str]) -> None:
         for id_, message in entries.items():
             earlier = self.entries.setdefault(id_, message)
+            if id_ in self.erased_ids:
+                earlier = '{"erased":true}'
             assert earlier == message, f"entry {id_} was {earlier[:60]!r}, and is {message[:60]!r}"
 
     def accept_loss(self, surviving: Mapping[int, str], at_risk: set[str]) -> None:
