@@ -45,10 +45,10 @@ def reload_certificate(node: Node) -> None:
     )
 
 
-def assert_not_trusted(url: str, ca: Path | None, fault: str = "") -> None:
+def assert_not_trusted(url: str, ca: Path | None) -> None:
     with (
         Client(url, ca=ca, retry_for=0) as client,
-        pytest.raises(UnreachableError, match=f"is not trusted.*{fault}"),
+        pytest.raises(UnreachableError, match="is not trusted"),
     ):
         client.append("x")
 
@@ -70,17 +70,19 @@ def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
             entries = client.follow(1)
             assert next(entries).message == "one"
             for name, days, fault in (
-                ("IP:127.0.0.1", -1, "certificate has expired"),
-                ("DNS:other.example", 30, "IP address mismatch"),
+                ("IP:127.0.0.1", -1, "the certificate expired on"),
+                ("DNS:other.example", 30, "does not list 127.0.0.1"),
             ):
+                before = certificate_of(node)
                 authority.certify(name, days=days)
-                reload_certificate(node)
-                assert_not_trusted(url, authority.file, fault)
+                node.send(signal.SIGHUP)
+                wait_until(lambda fault=fault: fault in node.output(), "the refusal is logged")
+                assert certificate_of(node) == before
             authority.certify("IP:127.0.0.1")
             reload_certificate(node)
             (authority.directory / "key.pem").write_text("no key")
             node.send(signal.SIGHUP)
-            wait_until(lambda: "remains in use" in node.output(), "the fault is logged")
+            wait_until(lambda: "not in PEM format" in node.output(), "the fault is logged")
             with Client(url, ca=authority.file) as another:
                 another.append("two")
             assert next(entries).message == "two"

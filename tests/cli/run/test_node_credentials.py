@@ -54,7 +54,7 @@ def test_unusable_secrets_directory_stops_the_start(flags, cause):
 )
 def test_only_the_certificate_next_to_the_ca_key_is_renewed(path, has_ca_key, is_renewed):
     ca = CertificateAuthority.create()
-    due = ca.issue({"127.0.0.1"}, timedelta(days=1))
+    due = ca.issue({"127.0.0.1"}, timedelta(days=30))
     Path(path).write_bytes(due)
     Path("secrets/ca.pem").write_bytes(ca.certificate_pem)
     if has_ca_key:

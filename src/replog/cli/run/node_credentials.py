@@ -53,6 +53,7 @@ class NodeCredentials:
                 settings.tls_cert,
                 settings.tls_key,
                 host=urlsplit(settings.peer_url).hostname,
+                client_host=urlsplit(settings.advertise_url).hostname,
                 renewer=_create_renewer(settings),
             )
 
