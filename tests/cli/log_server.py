@@ -30,6 +30,8 @@ class FakeLog:
     consumers: Sequence[dict[str, object]] = ()
     is_unreadable: bool = False
     url: str = ""
+    advertised_url: str = ""
+    peer_url: str = ""
     etag_requests: int = 0
 
     @property
@@ -75,6 +77,10 @@ def log_server(log):
                 body = json.dumps(log.default_health())
             elif parts.path == "/members":
                 body = json.dumps({"nodes": log.members})
+            elif parts.path == "/cluster":
+                body = json.dumps({"nodes": [{"url": log.advertised_url or log.url}]})
+            elif parts.path == "/health/checks":
+                body = json.dumps({"peer_url": log.peer_url or log.url, "warnings": []})
             elif parts.path == "/consumers":
                 body = json.dumps(log.consumers)
             else:

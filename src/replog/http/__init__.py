@@ -6,6 +6,7 @@ routes          one module for each resource
 server          the HTTP/1.1 server
 auth            checks a request's token against its route
 token_exchange  keeps the shared tokens equal on all nodes
+self_check      checks URLs, tokens and settings against the other nodes
 forwarding      forwards requests from a secondary to the master
 peer_client     the HTTP client for requests to other nodes
 local_client    a minimal client for nodes on this machine

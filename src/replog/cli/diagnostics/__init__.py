@@ -2,5 +2,6 @@
 
 probing         finds the nodes of a cluster and queries them
 diagnosis       finds the problems in their reports, and gives advice
+setup           tests URLs, certificates, tokens and settings
 log_comparison  finds the first entry at which two logs differ
 """
