@@ -4,7 +4,7 @@ main             the table of commands
 help             groups the commands and options in `--help`
 commands         one module for each command, or for a few related ones
 run              runs one node or a local cluster
-provisioning     the parts of `replog init` and `replog join`
+provisioning     the parts of `replog init`, `replog join` and `replog template`
 output           common options, tables and exit codes
 terminal         escapes control characters and masks credentials in all output
 node_client      the Python client, wrapped for commands
