@@ -25,6 +25,7 @@ from replog.storage.format import (
     encode_message,
     encode_messages,
     entry_line,
+    entry_lines,
     format_time,
     header_line,
     last_entry_id,
@@ -228,6 +229,12 @@ def test_every_code_point_has_the_canonical_form_in_both_encoders():
         expected = canonical(text)
         assert encode_message(text) == expected
         assert json.dumps(text, ensure_ascii=False).encode() == expected
+
+
+@pytest.mark.parametrize("count", [0, 1, 7, 8, 30])
+def test_entry_lines_match_entry_line(count):
+    messages = [encode_message(f"100%b, %d%% {number}") for number in range(count)]
+    assert entry_lines(95, messages) == b"".join(map(entry_line, range(95, 200), messages))
 
 
 def test_encode_messages_matches_encode_message_and_refuses_a_lone_surrogate():
