@@ -95,6 +95,29 @@ producer.close()
 """
 
 
+FORKED_BY_C_CODE = """
+import ctypes, os, sys, time
+from replog import Client, ClosedError, Producer
+producer = Producer(Client(sys.argv[1]))
+while sys._current_frames()[producer._thread.ident].f_code.co_name != "_wait_for_wakeup":
+    time.sleep(0.001)
+child = ctypes.PyDLL(None).fork()
+if not child:
+    try:
+        producer.append("of the child")
+    except ClosedError:
+        os._exit(1)
+    os._exit(0)
+print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+producer.close()
+"""
+
+
+def test_idle_producer_refuses_an_append_after_a_fork_that_skips_the_hooks_of_python():
+    with served(FakeCluster()) as url:
+        assert run(FORKED_BY_C_CODE, url) == "1\n"
+
+
 def test_producer_refuses_all_calls_in_a_forked_process():
     cluster = FakeCluster()
     with served(cluster) as url:

@@ -188,6 +188,25 @@ def test_async_producer_supports_flush_and_linger(cluster):
     assert cluster.messages == ["m1", "m2"]
 
 
+def test_async_flush_times_out_while_sending_continues(cluster):
+    async def scenario():
+        is_open = asyncio.Event()
+
+        async def held_back(request):
+            await is_open.wait()
+            return cluster(request)
+
+        async with on_asyncio(held_back) as client, AsyncProducer(client, linger=60) as producer:
+            ticket = await producer.append("m1")
+            with pytest.raises(TimeoutError, match="not stored yet"):
+                await producer.flush(timeout=0.01)
+            is_open.set()
+            assert (await ticket).id == 1
+            await producer.flush(timeout=0)
+
+    asyncio.run(scenario())
+
+
 def test_async_append_waits_while_the_buffer_is_full(cluster):
     async def scenario():
         async with (

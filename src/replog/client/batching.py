@@ -37,7 +37,9 @@ DEFAULT_BATCH_BYTES = 1_000_000
 
 _TOPIC_FIELD = b',"topic":'
 
-_encode = msgspec.json.Encoder().encode
+encode_text = msgspec.json.Encoder().encode
+"""What `encode_message` does for a plain `str` without a topic."""
+
 _decode_entries = msgspec.json.Decoder(OutgoingEntry).decode_lines
 
 
@@ -48,8 +50,8 @@ def encode_message(message: Json, topic: str | None = None) -> bytes:
         ValueError: the message contains a lone surrogate, or the topic is invalid.
         TypeError: the message has no JSON form.
     """
-    encoded = _encode(message if type(message) is str else message_to_text(message))
-    return encoded if topic is None else encoded + _TOPIC_FIELD + _encode(validate_topic(topic))
+    encoded = encode_text(message if type(message) is str else message_to_text(message))
+    return encoded if topic is None else encoded + _TOPIC_FIELD + encode_text(validate_topic(topic))
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,7 +302,7 @@ class BatchQueue:
             messages = [append.message for append in appends]
             count = self._size.count_fitting(messages)
             del appends[count:], messages[count:]
-            body = b'{"message":' + b'}\n{"message":'.join(messages) + b"}\n"
+            body = b'{"message":%b}\n' % b'}\n{"message":'.join(messages)
             message_bytes = len(body) - FRAMING_BYTES * len(messages)
             self._in_flight = ProducerBatch(self._make_key(), appends, body, message_bytes)
             self._due_at = now + self._limits.linger_s
