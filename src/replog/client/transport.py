@@ -5,6 +5,7 @@ PURE. `connections.py` implements it.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol
 
 from replog.client.errors import (
@@ -16,9 +17,17 @@ from replog.client.wire import (
     TransportFailure,
 )
 
+Ask = Callable[[NodeRequest], Awaitable[NodeResponse | TransportFailure]]
+"""The type of `Transport.ask`."""
+
 
 class ByteStream(Protocol):
     """A streaming response body."""
+
+    @property
+    def headers(self) -> Mapping[str, str]:
+        """The headers of the response, with names in lower case."""
+        ...
 
     async def read(self) -> bytes | TransportFailure:
         """Return the next chunk, or empty bytes at the end of the stream."""
