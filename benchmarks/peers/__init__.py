@@ -1,13 +1,20 @@
-"""Compares replog's appends with those of other systems at equal durability (`make bench-peers`).
+"""Compares replog with other systems at equal durability (`make bench-peers`).
 
 - `__main__`: the options, and the order of the measurements
 - `programs`: finds the peers' executables and checks their versions
 - `processes`: starts and stops servers, and reads their CPU time
 - `clusters`: configures each system as three nodes that fsync on a majority
 - `protocols`: the client side of each system's wire protocol, without I/O
-- `load`: the load generator, which is the same for every system
+- `load`: the load generator for single appends, which is the same for every system
+- `bulk`: measures bulk appends, replays and disk use
+- `bulk_clients`: bulk appends and replays through each system's Python client
 - `report`: the tables, and how they are written into the README and the manual
 """
+
+from pathlib import Path
+
+HOST = "127.0.0.1"
+ROOT = Path(__file__).parents[2]
 
 
 class BenchmarkError(Exception):

@@ -1,4 +1,4 @@
-"""Compare replog's appends with those of etcd, NATS JetStream, Valkey and PostgreSQL.
+"""Compare replog with etcd, NATS JetStream, Valkey and PostgreSQL.
 
 Every system runs as three local nodes, and confirms an append once two of them have fsynced it.
 The exit status is 1 if a selected peer is missing or too old, or if a measurement fails.
@@ -9,25 +9,28 @@ from __future__ import annotations
 import argparse
 import math
 import os
+import random
 import signal
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import TypeVar
 
 from benchmarks.machine import CpuTimes, inspect_machine
-from benchmarks.peers import BenchmarkError, programs, report
-from benchmarks.peers.clusters import PEERS, REPLOG, Cluster, Replog
+from benchmarks.peers import ROOT, BenchmarkError, programs, report
+from benchmarks.peers.bulk import BulkSample, fill, measure_bulk
+from benchmarks.peers.bulk_clients import METHODS
+from benchmarks.peers.clusters import CATCH_UP_S, PEERS, REPLOG, Cluster, Replog
 from benchmarks.peers.load import Sample, measure
 from benchmarks.peers.programs import Program
 from replog.cli.run.process import stop_signals
 
-ROOT = Path(__file__).parents[2]
 CLIENTS = [1, 32, 256]
-PAUSE_S = 0.2
-"""The time in which a cluster's third node catches up, before the next system is measured."""
+
+T = TypeVar("T")
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -44,17 +47,37 @@ def main(arguments: Sequence[str] | None = None) -> None:
     for problem in problems:
         print(problem, file=sys.stderr)
     try:
-        results = _run(found, options)
-        print(report.full_report(results))
-        if options.write:
-            report.write(results, ROOT)
+        for part in [options.only] if options.only else PARTS:
+            part_report = PARTS[part](found, options)
+            print(part_report.details, flush=True)
+            if options.write:
+                report.write(part_report, ROOT)
     except BenchmarkError as error:
         sys.exit(f"The comparison failed: {error}")
     if problems:
         sys.exit("\n".join(problems))
 
 
-def _run(peers: dict[str, Program], options: argparse.Namespace) -> report.Results:
+def _compare_single(peers: dict[str, Program], options: argparse.Namespace) -> report.Report:
+    samples, conditions = _with_clusters(peers, options, _measure_single_rounds)
+    return report.single_report(samples, options.seconds, conditions)
+
+
+def _compare_bulk(peers: dict[str, Program], options: argparse.Namespace) -> report.Report:
+    peers = {name: program for name, program in peers.items() if PEERS[name].bulk_methods}
+    results, conditions = _with_clusters(peers, options, _measure_bulk_rounds)
+    return report.bulk_report(results, options.entries, conditions)
+
+
+PARTS = {"single": _compare_single, "bulk": _compare_bulk}
+
+
+def _with_clusters(
+    peers: dict[str, Program],
+    options: argparse.Namespace,
+    measure_rounds: Callable[[list[Cluster], argparse.Namespace], T],
+) -> tuple[T, report.Conditions]:
+    """Call `measure_rounds` with empty clusters, of which replog is the first."""
     with ExitStack() as stack:
         temporary = tempfile.TemporaryDirectory(prefix="replog-peers-", dir=options.directory)
         directory = Path(stack.enter_context(temporary)).absolute()
@@ -62,11 +85,10 @@ def _run(peers: dict[str, Program], options: argparse.Namespace) -> report.Resul
         machine, cpu_before = inspect_machine(directory), CpuTimes.now()
         clusters = [_start(Replog(REPLOG, directory / "replog"), stack)]
         clusters += [_start(PEERS[name](peers[name], directory / name), stack) for name in peers]
-        os.sync()  # otherwise the files from the setup are flushed during a measurement
-        samples = _measure_rounds(clusters, options)
+        results = measure_rounds(clusters, options)
     # The servers' CPU time counts as ours only after they have exited.
     others_percent = CpuTimes.now().others_percent_since(cpu_before)
-    return report.Results(samples, options.rounds, options.seconds, machine, others_percent)
+    return results, report.Conditions(options.rounds, machine, others_percent)
 
 
 def _start(cluster: Cluster, stack: ExitStack) -> Cluster:
@@ -74,24 +96,51 @@ def _start(cluster: Cluster, stack: ExitStack) -> Cluster:
     stack.callback(cluster.processes.stop)
     with _errors_of(cluster):
         cluster.start()
-        measure(cluster, clients=4, seconds=0.2)  # warms the nodes up, and fails early
     return cluster
 
 
-def _measure_rounds(
+def _measure_single_rounds(
     clusters: list[Cluster], options: argparse.Namespace
 ) -> dict[int, dict[str, list[Sample]]]:
+    for cluster in clusters:
+        with _errors_of(cluster):
+            measure(cluster, clients=4, seconds=0.2)  # warms the nodes up, and fails early
     samples = {count: {cluster.label: [] for cluster in clusters} for count in options.clients}
-    for number in range(options.rounds):
-        print(f"Round {number + 1} of {options.rounds}", file=sys.stderr)
+    for number in _rounds(options):
         first = number % len(clusters)  # each round starts with another system
         for clients, by_system in samples.items():
             for cluster in clusters[first:] + clusters[:first]:
-                time.sleep(PAUSE_S)
+                time.sleep(CATCH_UP_S)
                 with _errors_of(cluster):
                     sample = measure(cluster, clients=clients, seconds=options.seconds)
                 by_system[cluster.label].append(sample)
     return samples
+
+
+def _measure_bulk_rounds(
+    clusters: list[Cluster], options: argparse.Namespace
+) -> list[report.BulkResult]:
+    results, turns = [], []
+    for cluster in clusters:
+        print(f"Filling {cluster.label}", file=sys.stderr)
+        with _errors_of(cluster):
+            bytes_per_entry = fill(cluster, options.entries)
+        samples: dict[str, list[BulkSample]] = {name: [] for name in cluster.bulk_methods}
+        results.append(report.BulkResult(cluster.label, bytes_per_entry, samples))
+        turns += [(cluster, name, rounds) for name, rounds in samples.items()]
+    for _ in _rounds(options):
+        for cluster, name, rounds in random.sample(turns, len(turns)):
+            entries = math.ceil(METHODS[name].share * options.entries)
+            with _errors_of(cluster):
+                rounds.append(measure_bulk(cluster, name, entries))
+    return results
+
+
+def _rounds(options: argparse.Namespace) -> Iterator[int]:
+    os.sync()  # otherwise the files from the setup are flushed during a measurement
+    for number in range(options.rounds):
+        print(f"Round {number + 1} of {options.rounds}", file=sys.stderr)
+        yield number
 
 
 @contextmanager
@@ -108,6 +157,8 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add = parser.add_argument
     add("--peers", nargs="*", choices=PEERS, default=list(PEERS), help="default: all")
     add("--clients", nargs="+", type=int, default=CLIENTS, help="default: 1 32 256")
+    add("--only", choices=PARTS, help="only single appends, or only bulk work")
+    add("--entries", type=int, default=500_000, help="in a replay (default: %(default)s)")
     add("--rounds", type=int, default=7, help="default: %(default)s")
     add("--seconds", type=float, default=1.0, help="per measurement (default: %(default)s)")
     add(
@@ -123,12 +174,17 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if sys.platform != "linux":
         parser.error("the comparison requires Linux")
-    if not all(0 < one < math.inf for one in (*options.clients, options.rounds, options.seconds)):
-        parser.error("--clients, --rounds and --seconds must be positive numbers")
+    sizes = (*options.clients, options.entries, options.rounds, options.seconds)
+    if not all(0 < one < math.inf for one in sizes):
+        parser.error("--clients, --entries, --rounds and --seconds must be positive numbers")
     for directory in filter(None, (*options.programs, options.directory)):
         if not directory.is_dir():
             parser.error(f"{directory} is not a directory")
-    if options.write and (set(options.peers) != set(PEERS) or options.clients != CLIENTS):
+    if options.only == "bulk":
+        options.peers = [name for name in options.peers if PEERS[name].bulk_methods]
+        if options.write and "postgres" not in options.peers:
+            parser.error("--write needs postgres, which is the closest peer in bulk work")
+    elif options.write and (set(options.peers) != set(PEERS) or options.clients != CLIENTS):
         parser.error("--write publishes the whole comparison, so omit --peers and --clients")
     return options
 

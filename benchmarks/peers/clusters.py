@@ -6,19 +6,20 @@ import json
 import socket
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import ClassVar
 
 import replog
-from benchmarks.peers import BenchmarkError, programs, protocols
+from benchmarks.peers import HOST, BenchmarkError, programs, protocols
 from benchmarks.peers.processes import Processes
 from benchmarks.peers.programs import Program, Requirement
 
-HOST = "127.0.0.1"
 REPLOG = Program(Path(sys.executable), replog.__version__)
+CATCH_UP_S = 0.2
+"""The time in which a cluster's third node catches up, before the next system is measured."""
 _QUERY_TIMEOUT_S = 5.0
 
 
@@ -28,12 +29,14 @@ class Cluster(ABC):
     Attributes:
         title: The name in the report, with a placeholder for the version.
         is_multiplexed: Whether all clients share one connection.
+        bulk_methods: Its keys of `bulk_clients.METHODS`. The first one is an append.
     """
 
     title: ClassVar[str]
     requirement: ClassVar[Requirement]
     session: ClassVar[Callable[[], protocols.Session]]
     is_multiplexed: ClassVar[bool] = False
+    bulk_methods: tuple[str, ...] = ()
 
     def __init__(self, program: Program, directory: Path) -> None:
         directory.mkdir()
@@ -58,12 +61,23 @@ class Cluster(ABC):
     def stored(self, port: int) -> int:
         """Return a counter of the leader at `port` that grows by one with each stored append."""
 
+    def settle(self) -> None:  # noqa: B027 - most systems defer nothing
+        """Do any work that the system defers after a bulk append, or a replay would pay for it."""
+
+    def disk_bytes(self) -> int:
+        """Return the size of one node's log."""
+        return sum(path.stat().st_size for path in self._log_files() if path.is_file())
+
+    def _log_files(self) -> Iterable[Path]:
+        return (self.processes.directory / str(self.leader_port())).rglob("*")
+
 
 class Replog(Cluster):
     """The cluster that `make up` starts. With failover, `w` defaults to a majority."""
 
     title = "replog {}"
     session = protocols.ReplogSession
+    bulk_methods = ("replog-producer", "replog-append-many", "replog-read")
 
     def start(self) -> None:
         command = ("-m", "replog", "up", "--failover", "new", "--port", self._client_ports[0])
@@ -83,6 +97,9 @@ class Replog(Cluster):
 
     def stored(self, port: int) -> int:
         return _http_json(port, "GET", "/health")["last_id"]
+
+    def _log_files(self) -> Iterable[Path]:
+        return self.processes.directory.glob("replog-data/master/**/*")
 
 
 class Etcd(Cluster):
@@ -130,6 +147,7 @@ class JetStream(Cluster):
     title = "NATS JetStream {}"
     requirement = programs.NATS
     session = protocols.JetStreamSession
+    bulk_methods = ("jetstream-async", "jetstream-consumer")
 
     def start(self) -> None:
         routes = ", ".join(f"nats://{HOST}:{port}" for port in self._peer_ports)
@@ -140,7 +158,11 @@ class JetStream(Cluster):
                 f'cluster {{ name: bench, listen: "{HOST}:{peer}", routes: [{routes}] }}\n'
             )
             self.processes.start(self.program.path, "--config", f"{client}.conf")
-        stream = b'{"name":"log","subjects":["log"],"num_replicas":3,"storage":"file"}'
+        settings = {"name": "log", "subjects": ["log"], "num_replicas": 3, "storage": "file"}
+        if self.program.is_at_least("2.12"):
+            settings["allow_atomic"] = True
+            self.bulk_methods = ("jetstream-batches", *self.bulk_methods)
+        stream = json.dumps(settings).encode()
         self.processes.wait_until(lambda: self._stream_api(b"CREATE", stream), "the stream")
         self.processes.wait_until(self.leader_port, "the stream's leader")
 
@@ -152,6 +174,9 @@ class JetStream(Cluster):
 
     def stored(self, port: int) -> int:
         return self._stream_api(b"INFO", port=port)["state"]["messages"]
+
+    def _log_files(self) -> Iterable[Path]:
+        return self.processes.directory.glob(f"{self.leader_port()}/**/streams/log/**/*")
 
     def _stream_api(self, action: bytes, body: bytes = b"", *, port: int | None = None) -> dict:
         session = protocols.JetStreamSession(b"$JS.API.STREAM.%b.log" % action, body)
@@ -170,6 +195,7 @@ class Valkey(Cluster):
 
     requirement = programs.VALKEY
     session = protocols.ValkeySession
+    bulk_methods = ("valkey-pipeline", "valkey-xrange")
 
     @property
     def label(self) -> str:
@@ -209,6 +235,7 @@ class Postgres(Cluster):
     title = "PostgreSQL {}"
     requirement = programs.POSTGRES
     session = protocols.PostgresSession
+    bulk_methods = ("postgres-copy", "postgres-select")
 
     def start(self) -> None:
         primary, *standbys = self._client_ports
@@ -232,6 +259,12 @@ class Postgres(Cluster):
 
     def stored(self, port: int) -> int:
         return int(self._sql(port, "SELECT count(*) FROM log"))
+
+    def settle(self) -> None:
+        self._sql(self.leader_port(), "VACUUM ANALYZE log")
+
+    def disk_bytes(self) -> int:
+        return int(self._sql(self.leader_port(), "SELECT pg_total_relation_size('log')"))
 
     def _tool(self, name: str) -> Path:
         return self.program.path.resolve().with_name(name)

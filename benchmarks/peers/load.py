@@ -8,8 +8,8 @@ import time
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
-from benchmarks.peers import BenchmarkError
-from benchmarks.peers.clusters import HOST, Cluster
+from benchmarks.peers import HOST, BenchmarkError
+from benchmarks.peers.clusters import Cluster
 from benchmarks.peers.processes import cpu_s
 from benchmarks.peers.protocols import Session
 

@@ -80,7 +80,7 @@ class Processes:
         children = defaultdict(list)
         for directory in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):  # the process has exited
-                parent = (directory / "stat").read_text().rpartition(")")[2].split()[1]
+                parent = _stat_fields(directory)[1]
                 children[int(parent)].append(int(directory.name))
         pids = [process.pid for process in self._started if process.poll() is None]
         for pid in pids:
@@ -102,11 +102,19 @@ class Processes:
             process.wait()
 
 
-def cpu_s(pids: Iterable[int]) -> dict[int, float]:
+def _stat_fields(process_directory: Path) -> list[str]:
+    """Return the fields of proc_pid_stat(5) that follow the command's name."""
+    return (process_directory / "stat").read_text().rpartition(")")[2].split()
+
+
+def cpu_s(pids: Iterable[int], *, with_exited_children: bool = False) -> dict[int, float]:
     """Return the CPU time that each process has used, omitting those that have exited."""
     used_s = {}
     for pid in pids:
         with suppress(OSError):
             # This is the id from clock_getcpuclockid(3). /proc counts only in steps of 10 ms.
             used_s[pid] = time.clock_gettime(~pid << 3 | 2)
+            if with_exited_children:
+                ticks = _stat_fields(Path(f"/proc/{pid}"))[13:15]
+                used_s[pid] += sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
     return used_s

@@ -34,6 +34,9 @@ class Program:
     path: Path
     version: str
 
+    def is_at_least(self, version: str) -> bool:
+        return _numbers(self.version) >= _numbers(version)
+
 
 ETCD = Requirement(
     ("etcd",),

@@ -7,8 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from benchmarks.peers import BenchmarkError, load
-from benchmarks.peers.clusters import HOST
+from benchmarks.peers import HOST, BenchmarkError, load
 from benchmarks.peers.protocols import ReplogSession
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the comparison requires Linux")

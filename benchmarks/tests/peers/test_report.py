@@ -5,10 +5,18 @@ from dataclasses import replace
 import pytest
 
 from benchmarks.machine import Machine
-from benchmarks.peers import BenchmarkError
-from benchmarks.peers.__main__ import ROOT
+from benchmarks.peers import ROOT, BenchmarkError
+from benchmarks.peers.bulk import BulkSample
 from benchmarks.peers.load import Sample
-from benchmarks.peers.report import BEGIN, END, PAGE, README, Results, full_report, summary, write
+from benchmarks.peers.report import (
+    PAGE,
+    README,
+    BulkResult,
+    Conditions,
+    bulk_report,
+    single_report,
+    write,
+)
 from benchmarks.report import summarize
 
 
@@ -16,34 +24,59 @@ def rounds(*rates):
     return [Sample(rate, p50_ms=1.5, p99_ms=4.0, cpu_us=1800.0) for rate in rates]
 
 
+def bulk_result(system, size, rates_by_method):
+    samples = {
+        method: [BulkSample(rate, client_cpu_us=0.5, server_cpu_us=3.0) for rate in rates]
+        for method, rates in rates_by_method.items()
+    }
+    return BulkResult(system, size, samples)
+
+
 MACHINE = Machine("Linux 6.1", "a processor", 2, "3.11", "ext4", summarize([0.2]))
-RESULTS = Results(
-    samples={
+IDLE = Conditions(rounds=3, machine=MACHINE, others_percent=2.0)
+
+
+def single(conditions=IDLE):
+    samples = {
         1: {"replog": rounds(50, 50, 50), "A": rounds(100, 100, 100), "B": rounds(80, 80, 80)},
         32: {"replog": rounds(900, 600, 30), "A": rounds(300, 100, 15), "B": rounds(900, 600, 30)},
-    },
-    rounds=3,
-    seconds=1.0,
-    machine=MACHINE,
-    others_percent=2.0,
-)
+    }
+    return single_report(samples, 1.0, conditions)
+
+
+def bulk(conditions=IDLE):
+    ours = {"replog-producer": [90], "replog-append-many": [200], "replog-read": [600]}
+    theirs = {"jetstream-async": [50], "jetstream-batches": [100], "jetstream-consumer": [200]}
+    results = [bulk_result("replog", 127, ours), bulk_result("A", 133, theirs)]
+    return bulk_report(results, 1000, conditions)
 
 
 def test_ratio_is_the_median_of_the_rounds_and_not_the_ratio_of_medians():
-    assert "| A | 32 | 100 | 1.50 | 4.00 | 1,800 | 3.00 (2.00-6.00) |" in full_report(RESULTS)
+    assert "| A | 32 | 100 | 1.50 | 4.00 | 1,800 | 3.00 (2.00-6.00) |" in single().details
 
 
 def test_summary_names_exactly_the_cases_in_which_replog_is_slower():
-    table, losses = summary(RESULTS).split("\n\n")
+    table, losses = single().summary.split("\n\n")
     assert "| A | 100 (0.50×) | 100 (3.00×) |" in table
     assert losses == "With 1 client, replog is slower than A and B."
 
 
-@pytest.mark.parametrize("render", [summary, full_report])
-def test_report_warns_about_a_busy_machine_and_about_tmpfs(render):
-    assert "unreliable" not in render(RESULTS)
-    assert "other programs used 40%" in render(replace(RESULTS, others_percent=40.0))
-    assert "on tmpfs" in render(replace(RESULTS, machine=replace(MACHINE, filesystem="tmpfs")))
+def test_bulk_summary_compares_with_the_fastest_method_of_a_peer():
+    table, losses = bulk().summary.split("\n\n")
+    assert "| A | 100 (0.90×, 2.00×) | 200 (3.00×) | 133 |" in table
+    assert losses == "`Producer` is slower than A."
+    assert "| A, async publish | 50 | 0.50 | 3.00 | 1.80 | 4.00 |" in bulk().details
+
+
+@pytest.mark.parametrize("part", [single, bulk])
+@pytest.mark.parametrize("text", ["summary", "details"])
+def test_report_warns_about_a_busy_machine_and_about_tmpfs(part, text):
+    def render(**changes):
+        return getattr(part(replace(IDLE, **changes)), text)
+
+    assert "unreliable" not in render()
+    assert "other programs used 40%" in render(others_percent=40.0)
+    assert "on tmpfs" in render(machine=replace(MACHINE, filesystem="tmpfs"))
 
 
 @pytest.fixture
@@ -54,16 +87,18 @@ def documents(tmp_path):
     return tmp_path
 
 
-def test_write_replaces_only_the_generated_part_of_the_real_documents(documents):
-    write(RESULTS, documents)
-    for name, generated in ((README, summary(RESULTS)), (PAGE, full_report(RESULTS))):
+@pytest.mark.parametrize("report", [single(), bulk()], ids=lambda report: report.part)
+def test_write_replaces_only_its_generated_part_of_the_real_documents(documents, report):
+    write(report, documents)
+    begin, end = report.markers
+    for name, generated in ((README, report.summary), (PAGE, report.details)):
         original = (ROOT / name).read_text()
-        before, after = original.split(BEGIN)[0], original.split(END)[1]
-        assert (documents / name).read_text() == f"{before}{BEGIN}\n\n{generated}\n\n{END}{after}"
+        before, after = original.split(begin)[0], original.split(end)[1]
+        assert (documents / name).read_text() == f"{before}{begin}\n\n{generated}\n\n{end}{after}"
 
 
 def test_write_changes_nothing_when_a_marker_is_missing(documents):
-    (documents / PAGE).write_text(BEGIN)
+    (documents / PAGE).write_text(single().markers[0])
     with pytest.raises(BenchmarkError, match=PAGE):
-        write(RESULTS, documents)
+        write(single(), documents)
     assert (documents / README).read_text() == (ROOT / README).read_text()
