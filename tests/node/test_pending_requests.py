@@ -277,3 +277,13 @@ def test_internal_error_leaves_pending_outcomes_unknown_and_refuses_new_appends(
         assert recorder.appends == []
 
     _run(scenario)
+
+
+async def test_refusals_for_a_full_disk_are_logged_once_per_interval(caplog, monkeypatch):
+    clients = Core(answers=False).clients
+    for request in range(3):
+        clients.answer_append(request, Refused(RefusalReason.DISK_FULL, "no space"))
+    assert len(caplog.records) == 1
+    monkeypatch.setattr("replog.node.pending_requests.DISK_FULL_LOG_INTERVAL_S", 0)
+    clients.answer_append(3, Refused(RefusalReason.DISK_FULL, "no space"))
+    assert len(caplog.records) == 2
