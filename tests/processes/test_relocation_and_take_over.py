@@ -24,11 +24,11 @@ def cluster(tmp_path: Path) -> Iterator[JoinedCluster]:
         yield cluster
 
 
-def append(cluster: JoinedCluster, node: str, message: str) -> None:
-    body = json.dumps({"message": message, "key": message, "w": "all", "timeout": 5})
+def append(cluster: JoinedCluster, node: str, message: str, w: str = "all") -> None:
+    body = json.dumps({"message": message, "key": message, "w": w, "timeout": 5})
     wait_until(
         lambda: cluster.request(node, "POST", "/logs", body=body).status_code == 200,
-        f"{message} is on all nodes",
+        f"{message} is acknowledged",
         explain=cluster.explain,
     )
 
@@ -93,7 +93,7 @@ def test_lost_nodes_rejoin_as_the_take_over_advises(cluster: JoinedCluster) -> N
     wait_until(lambda: "forced a promotion" in c.output(), "c leads", explain=cluster.explain)
     [warning] = [line for line in c.output().splitlines() if "--take-over forces" in line]
     assert all(text in warning for text in (a.url, b.url, "stopped", "empty"))
-    wait_until(lambda: cluster.request("c", "GET", "/readyz").status_code == 200, "c is ready")
+    append(cluster, "c", "alone", w="majority")
     c.end(signal.SIGINT)
     c.start()  # The service starts it with its usual settings.
     cluster.wait_live("c")
@@ -103,4 +103,34 @@ def test_lost_nodes_rejoin_as_the_take_over_advises(cluster: JoinedCluster) -> N
     cluster.wait_healthy()
     append(cluster, "a", "second")
     entries = cluster.request("b", "GET", "/logs").json()
+    assert [entry["message"] for entry in entries] == ["first", "alone", "second"]
+
+
+def test_take_over_is_refused_where_it_would_fail_or_lose_entries(cluster: JoinedCluster) -> None:
+    a, b, c = cluster.node.values()
+
+    def refusal(node: JoinedNode) -> str:
+        node.start("--role", "master", "--take-over")
+        assert node.wait_for_exit() == 1
+        return node.output().splitlines()[-1]
+
+    c.end(signal.SIGTERM)
+    append(cluster, "a", "missed by c", w="majority")
+    a.end(signal.SIGKILL)
+    assert f"use the flag on {b.url}" in refusal(c)
+    shutil.rmtree(a.data)
+    assert "holds no log" in refusal(a)
+
+    b.end(signal.SIGTERM)
+    [segment] = b.segment_files()
+    segment.write_bytes(segment.read_bytes().replace(b'"missed by c"', b'"missed by C"'))
+    assert "add --accept-loss" in refusal(b)
+    b.start("--role", "master", "--take-over", "--accept-loss")
+    cluster.wait_live("b")
+    shutil.rmtree(c.data)
+    for node in (a, c):
+        node.start()
+    cluster.wait_healthy()
+    append(cluster, "c", "second")
+    entries = cluster.request("c", "GET", "/logs").json()
     assert [entry["message"] for entry in entries] == ["first", "second"]

@@ -1,0 +1,102 @@
+"""The checks and warnings that precede `--take-over` and `--accept-loss`.
+
+The core performs a take-over at once and without consulting the other nodes. Its higher epoch then
+stops them from voting, so a take-over that cannot work must be refused before the core starts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from replog.core.errors import ConfigurationError
+from replog.core.membership import Member
+from replog.core.repair import describe_damage
+from replog.node.directory import DataDirectory
+from replog.node.restore_from_peers import Donor, connect_to_donor
+from replog.node.setting_checks import spent_flag_warnings
+from replog.transport.connection import ConnectionLostError
+
+_log = logging.getLogger("replog.node")
+
+QUERY_TIMEOUT_S: Final = 2.0
+"""How long a take-over waits for another member, before it counts that member as lost."""
+
+
+async def check_take_over(directory: DataDirectory, token: str | None) -> None:
+    """Refuse a take-over of a log with failover, if it would fail or needlessly lose entries.
+
+    Raises:
+        ConfigurationError: the log is absent or corrupt, or a member has a more up-to-date one.
+    """
+    log = directory.log
+    if directory.state.log_id is None:
+        raise ConfigurationError(
+            f"--take-over: {directory.path} holds no log, so nothing was changed. Use the flag on "
+            "the node with the most up-to-date log, and start this node without it"
+        )
+    if directory.should_apply_one_time_flag("accept-loss"):
+        return
+    if log.damage:
+        raise ConfigurationError(
+            f"--take-over: {describe_damage(log.damage[0])}. Start this node without the flag, so "
+            "that it can repair its log from another node. If no node has those entries, add "
+            "--accept-loss, which keeps only the entries before the damage"
+        )
+    replies = await asyncio.gather(*(_query(member, token) for member in _others(directory)))
+    survivors = [one for one in replies if one and one.hello.log_id == directory.state.log_id]
+    best = max(survivors, key=lambda survivor: survivor.head.position, default=None)
+    if best is not None and best.head.position > log.durable.position:
+        raise ConfigurationError(
+            f"--take-over: {best.url} is running and has a more up-to-date log, which ends at "
+            f"{best.head}, while this one ends at {log.durable}. Start this node without the flag. "
+            f"If a majority is lost, use the flag on {best.url}. To give up that node's entries "
+            "instead, stop it first"
+        )
+
+
+def _others(directory: DataDirectory) -> list[Member]:
+    members = directory.with_current_url_scheme(directory.log.members)
+    nodes = () if members is None else members.nodes
+    return [node for node in nodes if node.node_id != directory.state.node_id]
+
+
+async def _query(member: Member, token: str | None) -> Donor | None:
+    """Return the identity and the log's end of the node at a member's address, if it responds."""
+    try:
+        async with asyncio.timeout(QUERY_TIMEOUT_S):
+            donor = await connect_to_donor(member.peer_url, token)
+    except (ConnectionLostError, TimeoutError):
+        return None
+    donor.connection.connection.abort()
+    return donor
+
+
+def warn_about_one_time_flags(directory: DataDirectory) -> None:
+    """Log what each flag gives up, and what the operator must do to prevent two masters."""
+    for warning in spent_flag_warnings(directory.already_applied_flags):
+        _log.warning("%s", warning)
+    last_id = directory.log.durable.last_id
+    if directory.should_apply_one_time_flag("accept-loss"):
+        _log.warning(
+            "--accept-loss gives up the entries after %d unless a running node supplies them. "
+            "Their ids are assigned again, which cannot be undone",
+            last_id,
+        )
+    if not directory.should_apply_one_time_flag("take-over"):
+        return
+    if others := ", ".join(member.url for member in _others(directory)):
+        lost = f"each lost node (the other members are {others})"
+        danger = "If they return with their data, they can elect a second master and acknowledge"
+    else:
+        lost, danger = "the old master", "If it returns with its data, it can accept"
+    _log.warning(
+        "--take-over forces this node, whose log ends with entry %d, to become the master. Entries "
+        "that only the lost nodes have are given up, which cannot be undone. Keep %s stopped, also "
+        "after a reboot, until you have moved its data directory away, and then start it with an "
+        "empty one. %s different entries under the same ids",
+        last_id,
+        lost,
+        danger,
+    )
