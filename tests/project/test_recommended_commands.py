@@ -1,0 +1,84 @@
+"""Every `replog` command in a message, a help text or the manual exists, with its options."""
+
+import ast
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from tests.cli.runner import COMMAND
+from tests.project.source import ROOT, SOURCE
+
+VALUE = "VALUE"
+"""Replaces the variable parts of a formatted string."""
+
+CERTIFICATE_NAMES = {"replog node", f"replog cluster {VALUE}"}
+
+COMMAND_PATTERN = re.compile(
+    r"""(?:`|<code>|(?:^|\ \ |\$\()\ *|:\ |bin/|ssh\ \S+\ )  # where a command starts, unlike prose
+    replog\ (?P<name>[a-z]+)\b
+    (?P<arguments>(?:\ (?!--\ )(?:'[^'\n]*'|"[^"\n]*"|[^\s`|;&<>()'"]+))*)""",
+    re.MULTILINE | re.VERBOSE,
+)
+
+
+def messages(source: str) -> Iterator[str]:
+    """Yield the string literals, including docstrings, which hold the help texts."""
+    nodes = list(ast.walk(ast.parse(source)))
+    formatted = [node for node in nodes if isinstance(node, ast.JoinedStr)]
+    parts = {part for node in formatted for part in node.values}
+    for node in formatted:
+        yield "".join(map(render, node.values))
+    for node in nodes:
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in parts:
+            yield node.value
+
+
+def render(part: ast.expr) -> str:
+    if isinstance(part, ast.Constant):
+        return part.value
+    return "replog" if ast.unparse(part.value) == "program_name()" else VALUE
+
+
+def mistakes(text: str) -> Iterator[str]:
+    for match in COMMAND_PATTERN.finditer(text):
+        command = COMMAND.commands.get(match["name"])
+        if command is None:
+            yield f"{match[0].strip()}: unknown command"
+            continue
+        words = re.sub(r"'[^']*'|\"[^\"]*\"", VALUE, match["arguments"]).partition(". ")[0].split()
+        options = {"--help", *(name for one in command.params for name in one.opts)}
+        for word in words:
+            option = re.match(r"--[a-z][a-z-]*|-[a-z]\b", word)
+            if option and option[0] not in options:
+                yield f"{match[0].strip()}: unknown option {option[0]}"
+        choices = (one.metavar for one in command.params if not one.opts[0].startswith("-"))
+        actions = re.findall(r"\b[a-z]+\b", next(choices, None) or "")
+        action = words[0].rstrip(".,") if words else ""
+        if actions and action.isalpha() and action.islower() and action not in actions:
+            yield f"{match[0].strip()}: unknown action {action}"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "run `replog repair`",
+        "restore it with: replog restore --form URL DIR",
+        "    replog members delete URL",
+        *messages('f"see `{program_name()} get -z {entry_id}`"'),
+    ],
+)
+def test_wrong_command_is_found(text):
+    assert len(list(mistakes(text))) == 1
+
+
+def test_commands_in_messages_and_help_texts_are_valid():
+    sources = (path.read_text() for path in SOURCE.rglob("*.py"))
+    relevant = (source for source in sources if re.search(r"replog [a-z]|program_name", source))
+    texts = sorted({text for source in relevant for text in messages(source)} - CERTIFICATE_NAMES)
+    assert [mistake for text in texts for mistake in mistakes(text)] == []
+
+
+def test_commands_in_the_manual_and_the_deployment_files_are_valid():
+    paths = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("deploy/*.*")]
+    assert [f"{path.name}: {one}" for path in paths for one in mistakes(path.read_text())] == []
