@@ -13,7 +13,6 @@ from urllib.parse import urlsplit
 from replog.cli.output import (
     ExitCode,
     fail,
-    print_note,
     program_name,
 )
 from replog.cli.run.cluster_plan import PlannedNode, plan_nodes
@@ -139,8 +138,6 @@ def remove_data(data_dir: str) -> int:
             for path in directories:
                 lock = PosixFilesystem().lock(os.path.join(path, LOCK_FILE))
                 locks.callback(lock.close)
-            if directories:
-                print_note(f"--fresh deletes the log in {data_dir}, which cannot be undone")
             for path in directories:
                 shutil.rmtree(path)
         except OSError as error:
