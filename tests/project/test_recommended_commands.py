@@ -12,8 +12,6 @@ from tests.project.source import ROOT, SOURCE
 VALUE = "VALUE"
 """Replaces the variable parts of a formatted string."""
 
-CERTIFICATE_NAMES = {"replog node", f"replog cluster {VALUE}"}
-
 COMMAND_PATTERN = re.compile(
     r"""(?:`|<code>|(?:^|\ \ |\$\()\ *|:\ |bin/|ssh\ \S+\ )  # where a command starts, unlike prose
     replog\ (?P<name>[a-z]+)\b
@@ -44,7 +42,8 @@ def mistakes(text: str) -> Iterator[str]:
     for match in COMMAND_PATTERN.finditer(text):
         command = COMMAND.commands.get(match["name"])
         if command is None:
-            yield f"{match[0].strip()}: unknown command"
+            if not match[0].startswith("replog"):  # A sentence can start a line with that word.
+                yield f"{match[0].strip()}: unknown command"
             continue
         words = re.sub(r"'[^']*'|\"[^\"]*\"", VALUE, match["arguments"]).partition(". ")[0].split()
         options = {"--help", *(name for one in command.params for name in one.opts)}
@@ -75,7 +74,7 @@ def test_wrong_command_is_found(text):
 def test_commands_in_messages_and_help_texts_are_valid():
     sources = (path.read_text() for path in SOURCE.rglob("*.py"))
     relevant = (source for source in sources if re.search(r"replog [a-z]|program_name", source))
-    texts = sorted({text for source in relevant for text in messages(source)} - CERTIFICATE_NAMES)
+    texts = sorted({text for source in relevant for text in messages(source)})
     assert [mistake for text in texts for mistake in mistakes(text)] == []
 
 
