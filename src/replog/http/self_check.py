@@ -48,6 +48,7 @@ class NodeSetup(msgspec.Struct, frozen=True):
     """What a node tells other nodes about itself.
 
     Attributes:
+        is_open: it accepts requests without a token.
         tokens: the name of each valid token, by a fingerprint of the token and its roles. A
             fingerprint would let its reader test guesses offline, so it is sent only to a holder of
             the nodes' token, who has the token file anyway. It is None for anyone else.
@@ -55,6 +56,7 @@ class NodeSetup(msgspec.Struct, frozen=True):
 
     peer_url: str
     tokens: Mapping[str, str] | None
+    is_open: bool = False
 
 
 class _PeerHealth(msgspec.Struct, frozen=True):
@@ -102,7 +104,7 @@ class SelfCheck:
 
     def setup(self, *, for_node: bool) -> NodeSetup:
         tokens = self._token_fingerprints() if for_node else None
-        return NodeSetup(self._settings.peer_url, tokens)
+        return NodeSetup(self._settings.peer_url, tokens, is_open=self._access.is_open)
 
     async def _check(self) -> list[SetupWarning]:
         with closing(PeerClient(lambda: self._access.node_token)) as client:
@@ -203,6 +205,10 @@ class SelfCheck:
                 await asyncio.sleep(2 * EXCHANGE_INTERVAL_S)  # A change may be on its way.
                 setup = await _fetch(client, url, SETUP_PATH, NodeSetup)
             warnings += self._compare_tokens(url, health, setup)
+            if setup.is_open and not self._access.is_open:
+                text = f"{url} accepts requests without a token, although this node requires one"
+                advice = "give it this node's token file"
+                warnings.append(SetupWarning(WarningKind.OPEN_PEER, text, advice))
             if self._node.membership is not None and setup.peer_url != url:
                 warnings += await self._check_advertised_url(client, url, health, setup.peer_url)
         except _RequestError:

@@ -24,6 +24,7 @@ class WarningKind(StrEnum):
     VARIABLE = "variable"
     DIFFERENT_SETTING = "different-setting"
     DIFFERENT_TOKENS = "different-tokens"
+    OPEN_PEER = "open-peer"
     CONNECTION = "connection"
 
 
