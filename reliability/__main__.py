@@ -1,61 +1,66 @@
-"""`python -m reliability` runs the harnesses in full, resuming the previous run."""
+"""`python -m reliability` runs the harnesses for a limited time, resuming the previous run."""
 
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import signal
 import sys
-import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from reliability.harness import Harness
-from reliability.journal import ROOT, Journal
+from reliability.journal import RESULTS, ROOT, Journal, current_commit
 from reliability.progress import Progress
 from reliability.registry import HARNESS_BY_NAME, HARNESSES
-from reliability.report import format_counts, update_document
-from reliability.runner import remaining_cases, run_case, run_cases
+from reliability.report import format_counts, tested_units, update_document
+from reliability.runner import run_case, run_cases, run_quick_cases
+from reliability.schedule import allowance_s, due_cases
 from tests.support.prerequisites import first_unmet_reason
+from tests.support.skips import REQUIRE_FAULTS
 
 DOCUMENT = ROOT / "docs/internals/testing.md"
+DEFAULT_MINUTES = 60
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
     chosen = [harness for harness in HARNESSES if is_selected(harness, options.names)]
-    journals = {harness: Journal(harness) for harness in HARNESSES}
+    if options.case is not None:
+        return run_single_case(chosen, options.case, options.directory)
+    if options.quick:
+        return run_quick(chosen, options)
+    commit = current_commit()
+    journals = {harness: Journal(harness, RESULTS / str(commit)) for harness in HARNESSES}
     if options.list:
         for harness in chosen:
             print_status(harness, journals[harness])
             if options.names:
                 print(f"    {harness.guarantee}: {harness.method}")
         return 0
+    if commit is None:
+        sys.exit("results belong to a git commit: commit your changes, or use --case or --quick")
     if options.counts:
         print(format_counts([(harness, journals[harness]) for harness in chosen]))
         return 0
-    if options.case is not None:
-        return run_single_case(chosen, options.case, options.directory)
-    deadline = None if options.minutes is None else time.monotonic() + 60 * options.minutes
-    failed = 0
     try:
-        for harness in chosen:
-            failed += run_harness(harness, journals[harness], options, deadline)
+        run_harnesses(chosen, journals, commit, options)
     except KeyboardInterrupt:
-        print("\nstopped; `make prove` resumes from here", file=sys.stderr)
+        print("\nstopped; the same command resumes from here", file=sys.stderr)
+        return 130
     if options.write:
-        text = DOCUMENT.read_text()
-        DOCUMENT.write_text(update_document(text, journals))
+        DOCUMENT.write_text(update_document(DOCUMENT.read_text(), commit, journals))
     for harness in chosen:
         print_status(harness, journals[harness])
-    return 1 if failed else 0
+    return 1 if any(journals[harness].failed_cases for harness in chosen) else 0
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m reliability",
         description="Run the harnesses of docs/internals/testing.md, resuming the previous run.",
-        epilog="Results are kept in reliability/results. Failed cases are run again.",
+        epilog="Results are kept in reliability/results, separately for each commit.",
     )
     parser.add_argument(
         "names", nargs="*", metavar="HARNESS", help="harness names or row numbers (default: all)"
@@ -69,8 +74,15 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--case", type=int, help="run only this case of one harness, without recording the result"
     )
-    parser.add_argument("--cases", type=int, help="the maximum number of cases to run per harness")
-    parser.add_argument("--minutes", type=float, help="start no new case after this many minutes")
+    parser.add_argument(
+        "--quick", action="store_true", help="run one short, untimed case of each harness"
+    )
+    parser.add_argument(
+        "--minutes",
+        type=float,
+        help="the total time for these harnesses, including earlier runs of this commit "
+        f"(default: their share of {DEFAULT_MINUTES})",
+    )
     parser.add_argument(
         "--jobs", type=int, default=os.cpu_count(), help="the number of cases to run in parallel"
     )
@@ -79,7 +91,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--directory", type=Path, help="the directory for the files of the cases")
     parser.add_argument(
-        "--write", action="store_true", help="write the results of complete runs to the document"
+        "--write", action="store_true", help="write this commit's results to the document"
     )
     options = parser.parse_args(arguments)
     rows = {str(harness.row) for harness in HARNESSES}
@@ -87,6 +99,10 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     if unknown:
         known = ", ".join(HARNESS_BY_NAME)
         parser.error(f"unknown harness {', '.join(unknown)}; choose from: {known}")
+    if options.minutes is not None and not 0 < options.minutes < math.inf:
+        parser.error("--minutes must be a positive number")
+    if options.jobs < 1:
+        parser.error("--jobs must be at least 1")
     if options.case is not None:
         if len(options.names) != 1 or options.names[0] not in HARNESS_BY_NAME:
             parser.error("--case requires exactly one harness name")
@@ -100,48 +116,73 @@ def is_selected(harness: Harness, names: Sequence[str]) -> bool:
     return not names or harness.name in names or str(harness.row) in names
 
 
-def run_harness(
-    harness: Harness, journal: Journal, options: argparse.Namespace, deadline: float | None
-) -> int:
-    """Run the remaining cases of one harness and return the number that failed."""
-    missing = first_unmet_reason(harness.needs)
-    if missing is not None:
-        print(f"{harness.name}: skipped, {missing}", file=sys.stderr)
-        return 0
-    if options.start_over:
-        journal.clear()
-    cases = remaining_cases(harness, journal)[: options.cases]
-    progress = Progress(harness, total=len(cases))
+def runnable(harnesses: Sequence[Harness]) -> list[Harness]:
+    """Return the harnesses whose needs this machine meets, and report the others."""
+    reasons = {harness: first_unmet_reason(harness.needs) for harness in harnesses}
+    for harness, reason in reasons.items():
+        if reason is not None:
+            print(f"{harness.name}: skipped, {reason}", file=sys.stderr)
+    return [harness for harness, reason in reasons.items() if reason is None]
 
-    failed = 0
-    cases_before_deadline = (
-        case for case in cases if deadline is None or time.monotonic() < deadline
-    )
-    for result in run_cases(
-        harness, cases_before_deadline, jobs=options.jobs, directory=options.directory
-    ):
-        journal.add(result)
-        progress.update(result)
-        failed += not result.has_passed
-    return failed
+
+def run_harnesses(
+    chosen: Sequence[Harness],
+    journals: Mapping[Harness, Journal],
+    commit: str,
+    options: argparse.Namespace,
+) -> None:
+    """Give each harness its share of the time. Earlier runs of the commit count towards it."""
+    harnesses = runnable(chosen)
+    if options.start_over:
+        for harness in harnesses:
+            journals[harness].clear()
+    share = sum(one.minutes for one in chosen) / sum(one.minutes for one in HARNESSES)
+    left_s = 60 * (options.minutes or DEFAULT_MINUTES * share)
+    for index, harness in enumerate(harnesses):
+        journal, allowed_s = journals[harness], allowance_s(harnesses[index:], left_s=left_s)
+        cases = due_cases(harness, journal, allowed_s=allowed_s)
+        progress = Progress(harness, journal, allowed_s=allowed_s)
+        for result in run_cases(harness, cases, jobs=options.jobs, directory=options.directory):
+            if current_commit() != commit:
+                sys.exit(f"\nthe code no longer equals commit {commit}, so the run has ended")
+            journal.add(result)
+            progress.update(result)
+        progress.clear()
+        left_s -= journal.spent_s
+
+
+def run_quick(chosen: Sequence[Harness], options: argparse.Namespace) -> int:
+    """Run the quick case of each harness that has one, without recording the results."""
+    wanted = [harness for harness in chosen if harness.quick is not None]
+    harnesses = runnable(wanted)
+    has_failed = not harnesses or (REQUIRE_FAULTS and harnesses != wanted)
+    results = run_quick_cases(harnesses, jobs=options.jobs, directory=options.directory)
+    for harness, result in results:
+        outcome = "passed" if result.has_passed else f"failed:\n{result.violation}"
+        print(f"{harness.name} ({result.duration_s:.0f} s) {outcome}", flush=True)
+        has_failed |= not result.has_passed
+    if not harnesses:
+        print("none of these harnesses has a quick case that can run here", file=sys.stderr)
+    return int(has_failed)
 
 
 def run_single_case(chosen: Sequence[Harness], case: int, directory: Path | None) -> int:
     """Run one case without recording its result."""
     [harness] = chosen
     result = run_case(harness.name, case, directory)
-    print(result.violation or f"{harness.name} {case} passed: {result.counts}")
+    print(
+        result.violation
+        or f"{harness.name} {case} passed with {harness.mode_of(case)}: {result.counts}"
+    )
     return 0 if result.has_passed else 1
 
 
 def print_status(harness: Harness, journal: Journal) -> None:
-    per_case = harness.per_case
-    passed = len(journal.passed_cases)
-    failed = len(journal.results) - passed
-    print(
-        f"{harness.row:>2}  {harness.name}: {passed * per_case:,} of {harness.cases * per_case:,} "
-        f"{harness.unit} passed{f', {failed} cases failed' if failed else ''}"
-    )
+    units = tested_units(harness, journal)
+    modes = ", ".join(f"{count:,} with {mode}" for mode, count in sorted(units.items()))
+    failed = f"; failed cases: {journal.failed_cases}" if journal.failed_cases else ""
+    total = f"of {harness.cases * harness.per_case:,} {harness.unit}"
+    print(f"{harness.row:>2}  {harness.name}: {total}, {modes or 'none'}{failed}")
 
 
 if __name__ == "__main__":

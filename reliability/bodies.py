@@ -248,7 +248,8 @@ def _keys_of_objects() -> Iterator[Request]:
 def _batches() -> Iterator[Request]:
     yield Request(b'[{"message":"a"},{"message":""},{"message":"c"}]', ("a", "", "c"))
     yield Request(b' [ {"message":"a"} , {"message":"b"} ] ', ("a", "b"))
-    for bad in ("{}", '{"message":1}', "null", "[]", '"x"', '{"message":"\\ud800"}',
+    yield Request(b'[{"message":"good"},{"message":1}]', ("good", "1"))
+    for bad in ("{}", "null", "[]", '"x"', '{"message":"\\ud800"}',
     '{"message":"x","w":1}',
                 '{"message":"x"', '{"message":"x","message":"y"}', "NaN",
                 '{"message":"x","key":""}'):  # fmt: skip
@@ -339,7 +340,6 @@ def _headers() -> Iterator[Request]:
         yield Request(body, headers=(JSON, (b"Idempotency-Key", value)))
     for value in (
         b"",
-        b"*",
         b"0",
         b'"0"',
         b"W/0",
@@ -351,6 +351,7 @@ def _headers() -> Iterator[Request]:
         b'"',
     ):
         yield Request(body, (), headers=(JSON, (b"If-Match", value)))
+    yield Request(body, ("of a header",), headers=(JSON, (b"If-Match", b"*")))
     yield Request(body, (), headers=(JSON, (b"Idempotency-Key", b"a"), (b"Idempotency-Key", b"b")))
     yield Request(body, (), headers=(JSON, (b"Idempotency-Key", b"a"), (b"idempotency-key", b"a")))
 

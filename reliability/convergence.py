@@ -5,19 +5,28 @@ from __future__ import annotations
 import json
 import signal
 from collections.abc import Collection
+from contextlib import closing
 from pathlib import Path
+from random import Random
 
 import httpx2
 
-from reliability.disks import read_disk
+from reliability.disks import DiskContents, read_disk
+from reliability.features import consumers
 from reliability.harness import Counts, Violation
-from reliability.history_check import assert_guarantees_hold, assert_no_defects
+from reliability.history_check import (
+    assert_features_hold,
+    assert_guarantees_hold,
+    assert_no_defects,
+)
 from reliability.recording import Recording, RecordingClient
 from tests.support.cluster import Cluster, Node, ProcessCluster, call, verify
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 CONVERGENCE_TIMEOUT_S = 60.0
 """The default time for the nodes to converge, with a wide margin for a busy machine."""
+HOLES_MAX = 10
+"""An upper bound on the number of corrupt ranges that a harness leaves on one node."""
 
 
 def converge_and_check(
@@ -31,8 +40,8 @@ def converge_and_check(
     """Check a run after its faults have ended, and return its event counts.
 
     Every node must be running or starting, and no client may still append. The nodes must converge,
-    accept an append at "all" and serve the log from the start. They are then stopped, their files
-    are read and the recording is closed.
+    accept an append at "all", a condition, a lease and a trim, and serve the log from the start.
+    They are then stopped, their files are read and the recording is closed.
 
     Args:
         within_s: The time that the nodes have to converge.
@@ -44,13 +53,16 @@ def converge_and_check(
             converge.
     """
     assert_no_defects(recording, [cluster.url(node) for node in failed])
+    earlier_defects = len(recording.defects)
     recording.fault("healed", within_s=within_s)
     settle(cluster, recording, within_s=within_s)
-    for node in cluster.nodes:
-        (cluster.kill if is_killed else cluster.stop)(node)
-    record_disks(cluster, recording, "end")
+    del recording.defects[:earlier_defects]
+    assert_no_defects(recording)
+    stop_all(cluster, is_killed=is_killed)
+    log = record_disks(cluster, recording, "end")
     recording.close()
     checked_counts = assert_guarantees_hold(recording.path)
+    assert_features_hold(recording, log)
     verify(cluster)
     return {**recording.counts, **checked_counts}
 
@@ -58,55 +70,113 @@ def converge_and_check(
 def settle(
     cluster: Cluster, recording: Recording, *, within_s: float = CONVERGENCE_TIMEOUT_S
 ) -> None:
-    """Wait until all nodes have the same log, then check that one more append reaches them all."""
-    client = RecordingClient(recording, 0, timeout_s=within_s)
-    wait_equal(cluster, within_s=within_s)
-    message = f"converged at {recording.now():.6f}"
+    """Wait until all nodes have the same log, then check that further changes reach them all."""
+    with closing(RecordingClient(recording, 0, timeout_s=within_s)) as client:
+        wait_equal(cluster, within_s=within_s)
+        _append_to_all(cluster, client)
+        exercise_features(cluster, client)
+        message = _append_to_all(cluster, client)
+        wait_equal(cluster, within_s=within_s)
+        for node in cluster.nodes:
+            read = client.read(cluster.url(node))
+            if not read.messages or read.messages[-1] != message:
+                raise Violation(f"P5: {node} does not end with the entry {message!r}")
+            recording.trims.check_start(read.first, node, is_final=True)
+            state = call("GET", f"{cluster.url(node)}{consumers.PATH}").raise_for_status().json()
+            recording.consumer.check(state, node)
+
+
+def _append_to_all(cluster: Cluster, client: RecordingClient) -> str:
+    message = f"converged at {client.recording.now():.6f}"
     append = client.append([message], w=len(cluster.nodes))
     if append.outcome != "ok":
         raise Violation(f"an append failed after all faults ended: {append}\n{cluster.explain()}")
-    wait_equal(cluster, within_s=within_s)
-    for node in cluster.nodes:
-        read = client.read(cluster.url(node))
-        if not read.messages or read.messages[-1] != message:
-            raise Violation(f"P5: {node} does not end with the entry {message!r}")
-    client.close()
+    return message
+
+
+def exercise_features(cluster: Cluster, client: RecordingClient) -> None:
+    """Use each feature until it has succeeded once, so that no run passes without it."""
+    recording, random = client.recording, Random(0)
+    recording.trims.release_all()
+    for description, exercise in (
+        ("a condition holds", lambda: recording.topics.exercise(client, random)),
+        ("a dead letter is committed", lambda: recording.consumer.exercise(client)),
+        ("a trim is confirmed", lambda: recording.trims.exercise(client, random)),
+        # This commits the last offset, which the master would otherwise write at any later time.
+        ("a lease is granted", lambda: recording.consumer.take_lease(client)),
+    ):
+        wait_until(
+            exercise, description, explain=lambda: f"{client.last_response}\n{cluster.explain()}"
+        )
+
+
+def read_until_repaired(cluster: Cluster, recording: Recording) -> None:
+    """Read from every node until a read completes.
+
+    A node does not know of a hole in a segment until it reads that segment. The read that reaches
+    the hole is aborted (R13), and is retried after the repair.
+    """
+    with closing(RecordingClient(recording, 0)) as client:
+        for node in cluster.nodes:
+            for _ in range(HOLES_MAX):
+                wait_equal(cluster)
+                if client.read(cluster.url(node)).outcome == "ok":
+                    break
+            else:
+                raise Violation(f"R13: {node} aborted {HOLES_MAX} reads\n{cluster.explain()}")
+
+
+def stop_all(cluster: Cluster, *, is_killed: bool = False) -> None:
+    """Stop nodes that have converged, and leave their logs equal.
+
+    The master stops last, because it would otherwise hand over to a node that extends its log.
+    """
+    for node in sorted(cluster.nodes, key=lambda node: _health(cluster, node)["role"] == "master"):
+        (cluster.kill if is_killed else cluster.stop)(node)
 
 
 def wait_equal(cluster: Cluster, *, within_s: float = CONVERGENCE_TIMEOUT_S) -> None:
     """Wait until every node is healthy and has committed the same complete log."""
 
     def is_equal() -> bool:
-        heads = [_committed_head(cluster, node) for node in cluster.nodes]
-        return heads[0] is not None and len(set(heads)) == 1
+        logs = [_committed_log(cluster, node) for node in cluster.nodes]
+        return logs[0] is not None and len(set(logs)) == 1
 
     wait_until(is_equal, "all nodes equal", deadline_s=within_s, explain=cluster.explain)
 
 
-def _committed_head(cluster: Cluster, node: str) -> str | None:
-    """Return a node's head hash if it is healthy and its whole log is committed, else None."""
+def _committed_log(cluster: Cluster, node: str) -> str | None:
+    """Identify a node's log if the node is healthy and the whole log is committed."""
     try:
-        health = json.loads(call("GET", f"{cluster.url(node)}/health", timeout_s=5).content)
+        health = _health(cluster, node, timeout_s=5)
     except httpx2.TransportError:
         return None
     is_ready = health["status"] == "ok" and health["committed_id"] == health["last_id"]
-    return str(health["head"]) if is_ready else None
+    return f"{health['first_id']} to {health['head']}" if is_ready else None
+
+
+def _health(cluster: Cluster, node: str, *, timeout_s: float = DEADLINE_S) -> dict:
+    return json.loads(call("GET", f"{cluster.url(node)}/health", timeout_s=timeout_s).content)
 
 
 def record_disks(
     cluster: Cluster, recording: Recording, snapshot: str, *, is_torn: bool = False
-) -> None:
+) -> DiskContents:
     """Record the contents of every node's disk. Every node must be down or suspended.
 
     Args:
         is_torn: Whether a log may end with a partly written batch.
+
+    Returns:
+        The contents of the last disk.
     """
     with cluster.directories() as directories:
         for node, directory in directories.items():
-            contents = read_disk(directory)
+            contents = read_disk(directory, recording.trims.archive)
             if not (contents.is_intact or is_torn):
                 raise Violation(f"P2: {node} converged, but its log fails verification")
             recording.disk(snapshot, cluster.url(node), contents.messages)
+    return contents
 
 
 def snapshot_disks(cluster: ProcessCluster, recording: Recording, snapshot: str) -> None:
@@ -127,7 +197,6 @@ def snapshot_disks(cluster: ProcessCluster, recording: Recording, snapshot: str)
 
 
 def _is_stopped(node: Node) -> bool:
-    stat = Path(
-        "/proc", str(node.pid), "stat"
-    )  # macOS has no /proc, so assume that the node has stopped
+    # macOS has no /proc, so assume there that the node has stopped.
+    stat = Path("/proc", str(node.pid), "stat")
     return not stat.exists() or stat.read_text().rpartition(")")[2].split()[0] == "T"

@@ -7,12 +7,38 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from enum import StrEnum
 from pathlib import Path
 
 from tests.support.prerequisites import Prerequisite
 
 Counts = Mapping[str, int]
 """How often each event occurred in a case, such as acknowledged appends or faults."""
+
+NOT_REACHED = "cases whose fault was not reached"
+"""The count by which a case reports that it tested nothing. The results leave it out."""
+
+
+class Mode(StrEnum):
+    """How the cluster of a case gets its master."""
+
+    FAILOVER = "failover"
+    FIXED = "a fixed master"
+    NO_CLUSTER = "no cluster"
+
+
+def mode_of(case: int) -> Mode:
+    """Return the usual mode of a case: failover, except in every fifth case.
+
+    Five is coprime with the periods by which harnesses cycle through their faults, so every fault
+    occurs in both modes.
+    """
+    return Mode.FIXED if case % 5 == 4 else Mode.FAILOVER
+
+
+def always(mode: Mode) -> Callable[[int], Mode]:
+    """Return the `mode_of` of a harness that has only one mode."""
+    return lambda _: mode
 
 
 class Violation(AssertionError):
@@ -33,7 +59,9 @@ class Harness:
         per_case: The number of `unit` in one case.
         run: Runs one case in an empty directory, which is removed if the case passes. The case
             number seeds every choice. A failure raises AssertionError (Violation).
-        sample: The cases that `make test-long` runs.
+        quick: Runs a short case that has no bound on wall-clock time, for `--quick`.
+        mode_of: Returns the mode in which `run` runs a case.
+        minutes: The harness's share of a run that takes an hour.
         needs: The prerequisites of every case.
         is_parallel: Whether cases measure no times and may run concurrently.
     """
@@ -45,7 +73,9 @@ class Harness:
     unit: str
     cases: int
     run: Callable[[int, Path], Counts]
-    sample: tuple[int, ...]
+    quick: Callable[[Path], Counts] | None
+    mode_of: Callable[[int], Mode] = mode_of
+    minutes: float = 1.0
     per_case: int = 1
     needs: tuple[Prerequisite, ...] = ()
     is_parallel: bool = False

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import islice
 from pathlib import Path
 
+from reliability.disks import DiskContents
 from reliability.harness import Counts, Violation
 from reliability.recording import Recording
 from replog.history.checker import check_history
@@ -28,6 +30,12 @@ def assert_no_defects(recording: Recording, failed: Collection[str] = ()) -> Non
     if defects:
         details = "\n  ".join(defects[:FINDINGS_MAX])
         raise Violation(f"{len(defects)} responses indicate a defect:\n  {details}")
+
+
+def assert_features_hold(recording: Recording, log: DiskContents) -> None:
+    """Raise Violation if a topic, a topic read or a condition contradicts the final log."""
+    if violations := list(islice(recording.topics.violations(log), FINDINGS_MAX)):
+        raise Violation("\n  ".join([f"{recording.path}:", *violations]))
 
 
 def assert_guarantees_hold(path: Path) -> Counts:

@@ -1,11 +1,12 @@
 """Stores one result line per case, so that the next run can resume.
 
-Each harness has a file `results/NAME.jsonl`, which is not committed. The lasting record is the
-table in docs/internals/testing.md. If a case was run more than once, its last line counts.
+Each harness has a file `results/COMMIT/NAME.jsonl`, so the results of different code never mix.
+The files are not committed. The lasting record is the table in docs/internals/testing.md.
 """
 
 from __future__ import annotations
 
+import subprocess
 from collections import Counter
 from pathlib import Path
 
@@ -17,14 +18,31 @@ RESULTS = Path(__file__).parent / "results"
 ROOT = Path(__file__).parents[1]
 
 
+def current_commit(root: Path = ROOT) -> str | None:
+    """Return the commit that is checked out, or None if the code differs from it.
+
+    Pages of the manual may differ, because a run rewrites one.
+    """
+
+    def git(*arguments: str) -> str:
+        command = ["git", "-C", str(root), *arguments]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+
+    if git("status", "--porcelain", "--", ".", ":!*.md"):
+        return None
+    return git("rev-parse", "--verify", "--quiet", "HEAD")[:12] or None
+
+
 class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The outcome of one case.
 
     Attributes:
+        duration_s: The case's share of the run's time, which is less if cases ran in parallel.
         violation: A description of the failure, or None if the case passed.
     """
 
     case: int
+    duration_s: float = 0.0
     counts: dict[str, int] = msgspec.field(default_factory=dict)
     violation: str | None = None
 
@@ -36,7 +54,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Journal:
     """The results of one harness."""
 
-    def __init__(self, harness: Harness, directory: Path = RESULTS) -> None:
+    def __init__(self, harness: Harness, directory: Path) -> None:
         self._path = directory / f"{harness.name}.jsonl"
         self.results: dict[int, Result] = {}
         if self._path.exists():
@@ -47,7 +65,7 @@ class Journal:
 
     def add(self, result: Result) -> None:
         self.results[result.case] = result
-        self._path.parent.mkdir(exist_ok=True)
+        self._path.parent.mkdir(parents=True, exist_ok=True)
         with self._path.open("ab") as file:
             file.write(msgspec.json.encode(result) + b"\n")
 
@@ -56,9 +74,12 @@ class Journal:
         self._path.unlink(missing_ok=True)
 
     @property
-    def passed_cases(self) -> frozenset[int]:
-        """The cases that passed in their latest run."""
-        return frozenset(result.case for result in self.results.values() if result.has_passed)
+    def failed_cases(self) -> list[int]:
+        return sorted(result.case for result in self.results.values() if not result.has_passed)
+
+    @property
+    def spent_s(self) -> float:
+        return sum(result.duration_s for result in self.results.values())
 
     def counts(self) -> Counts:
         """Return the summed event counts of all cases."""

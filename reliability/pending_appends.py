@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import count
 from select import select
 
-from reliability.recording import Post, Recording, record_response
+from reliability.recording import Post, Recording, Response, record_response
 from replog.history.records import AppendRecord
 
 _numbers = count(1_000)
@@ -16,7 +16,10 @@ _numbers = count(1_000)
 
 
 class PendingAppend:
-    """An append in flight on its own connection. `wait` or `disconnect` records its outcome."""
+    """An append in flight on its own connection. `wait` or `disconnect` records its outcome.
+
+    By default it goes to the last known master.
+    """
 
     def __init__(
         self,
@@ -25,15 +28,17 @@ class PendingAppend:
         *,
         w: int,
         key: str | None = None,
+        node: str | None = None,
         timeout_s: float = 60.0,
     ) -> None:
         self._recording = recording
         self._line = AppendRecord(
             next(_numbers), recording.now(), "unknown", list(messages), w, key=key
         )
-        host = recording.nodes[0].removeprefix("http://")
+        self._node = node or recording.master
+        host = self._node.removeprefix("http://")
         self._connection = http.client.HTTPConnection(host, timeout=timeout_s)
-        post = Post.of(messages, w=w, key=key, timeout=None)
+        post = Post.of(messages, w=w, key=key)
         with suppress(OSError):  # the outcome then stays "unknown"
             self._connection.request("POST", post.path, post.body, dict(post.headers))
 
@@ -58,7 +63,10 @@ class PendingAppend:
                 self._recording.count("response timeouts")
             return self.disconnect()
         headers = {name.lower(): value for name, value in response.getheaders()}
-        record_response(self._recording, self._line, response.status, data, headers)
+        record_response(
+            self._recording, self._node, self._line, Response(response.status, data, headers)
+        )
+        self._recording.count(f"responses with status {response.status}")
         return self.disconnect()
 
     def disconnect(self) -> AppendRecord:

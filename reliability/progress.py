@@ -1,12 +1,13 @@
-"""A progress line with the estimated time remaining for a harness."""
+"""A progress line with the time remaining for a harness."""
 
 from __future__ import annotations
 
 import sys
 import time
+from math import inf
 
 from reliability.harness import Harness
-from reliability.journal import Result
+from reliability.journal import Journal, Result
 
 PRINT_INTERVAL_S = 10.0
 
@@ -14,38 +15,32 @@ PRINT_INTERVAL_S = 10.0
 class Progress:
     """Rewrites one line per result on a terminal, and prints occasional lines elsewhere."""
 
-    def __init__(self, harness: Harness, *, total: int) -> None:
+    def __init__(self, harness: Harness, journal: Journal, *, allowed_s: float) -> None:
         self._harness = harness
-        self._total = total
-        self._done = 0
-        self._failed = 0
-        self._started_at = time.monotonic()
-        self._printed_at = self._started_at
+        self._journal = journal
+        self._allowed_s = allowed_s
+        self._printed_at = -inf
         self._is_terminal = sys.stderr.isatty()
-        if total:
-            self._print(f"{harness.name}: {total * harness.per_case:,} {harness.unit} to run")
 
     def update(self, result: Result) -> None:
-        self._done += 1
-        now = time.monotonic()
+        """Show a result that was just added to the journal."""
+        name, now = self._harness.name, time.monotonic()
         if not result.has_passed:
-            self._failed += 1
-            name = f"{self._harness.name} {result.case}"
-            print(f"\n{name} failed:\n{result.violation}", file=sys.stderr, flush=True)
-        is_last = self._done == self._total
-        if is_last or now - self._printed_at >= (0.2 if self._is_terminal else PRINT_INTERVAL_S):
+            text = f"\n{name} {result.case} failed:\n{result.violation}"
+            print(text, file=sys.stderr, flush=True)
+        if now - self._printed_at >= (0.2 if self._is_terminal else PRINT_INTERVAL_S):
             self._printed_at = now
-            left_s = (now - self._started_at) / self._done * (self._total - self._done)
-            done = self._done * self._harness.per_case
-            self._print(
-                f"{self._harness.name}: {done:,} of {self._total * self._harness.per_case:,} "
-                f"{self._harness.unit}, {self._failed} failed, {_format_duration(left_s)} left",
-                is_last=is_last,
-            )
+            left = _format_duration(max(self._allowed_s - self._journal.spent_s, 0))
+            done, failed = len(self._journal.results), len(self._journal.failed_cases)
+            self._print(f"{name}: {done:,} cases, {failed} failed, at most {left} left")
 
-    def _print(self, text: str, *, is_last: bool = False) -> None:
+    def clear(self) -> None:
         if self._is_terminal:
-            print(f"\r\x1b[K{text}", end="\n" if is_last else "", file=sys.stderr, flush=True)
+            self._print("")
+
+    def _print(self, text: str) -> None:
+        if self._is_terminal:
+            print(f"\r\x1b[K{text}", end="", file=sys.stderr, flush=True)
         else:
             print(text, file=sys.stderr, flush=True)
 

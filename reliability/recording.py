@@ -9,15 +9,18 @@ import http.client
 import json
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from random import Random
 from types import TracebackType
-from typing import Literal, Self
+from typing import Literal, NamedTuple, Self
+from urllib.parse import urlencode
 
 import msgspec
 
+from reliability.features.consumers import Consumer
+from reliability.features.topics import Topics
+from reliability.features.trims import Trims
 from replog.history.records import (
     AppendRecord,
     DiskRecord,
@@ -34,10 +37,18 @@ DEFECT = 500
 REFUSALS = frozenset(
     kind.status for name, kind in PROBLEMS.items() if name != "no-answer" and kind.status != DEFECT
 )
-"""The statuses with which a node refuses a request without storing anything.
+"""The statuses with which a node refuses a request without storing anything."""
 
-The `no-answer` problem is excluded, because these clients never ask a node to forward a request.
-"""
+FAILOVER_PROBLEMS = (b'"/problems/outcome-unknown"', b'"/problems/no-answer"')
+"""The errors with which a correct node says that a change of master hid the outcome."""
+
+
+class Response(NamedTuple):
+    """A complete response. The names of the headers are in lower case."""
+
+    status: int
+    body: bytes
+    headers: Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,11 +66,29 @@ class Recording:
         counts: The number of operations by kind and outcome, and of other counted events.
         unanswered: The appends whose connections closed before a response arrived.
         defects: The responses with status 500 or an undocumented 5xx status.
+        writable_nodes: The nodes to which clients send changes.
+        master: The master that last acknowledged an append.
+        highest_id: An id that is known to be committed, close to the end of the log.
+        topics, consumer, trims: The state of the checks that the history does not cover.
     """
 
-    def __init__(self, path: Path, nodes: Sequence[str]) -> None:
+    def __init__(
+        self,
+        path: Path,
+        nodes: Sequence[str],
+        *,
+        has_failover: bool = False,
+        has_small_segments: bool = False,
+    ) -> None:
         self.path = path
         self.nodes = list(nodes)
+        self.has_failover = has_failover
+        self.writable_nodes = self.nodes if has_failover else self.nodes[:1]
+        self.master = self.nodes[0]
+        self.highest_id = 0
+        self.topics = Topics()
+        self.consumer = Consumer()
+        self.trims = Trims(path.with_name("archive"), has_small_segments=has_small_segments)
         self._file = path.open("wb")
         self._lock = threading.Lock()
         self._started_at = time.monotonic()
@@ -67,7 +96,7 @@ class Recording:
         self.counts: dict[str, int] = {}
         self.unanswered: list[AppendRecord] = []
         self.defects: list[Defect] = []
-        self.write(NodesRecord(self.nodes))
+        self.write(NodesRecord(self.nodes, failover=has_failover))
 
     def now(self) -> float:
         return time.monotonic() - self._started_at
@@ -78,6 +107,8 @@ class Recording:
             self._file.write(data)
             if isinstance(line, AppendRecord | ReadRecord):
                 self._count(f"{_kind_of(line)} {line.outcome}")
+            if isinstance(line, AppendRecord) and line.first_id is not None:
+                self.highest_id = max(self.highest_id, line.first_id + len(line.messages) - 1)
 
     def count(self, description: str) -> None:
         """Count an event that has no line in the history."""
@@ -87,16 +118,12 @@ class Recording:
     def _count(self, description: str) -> None:
         self.counts[description] = self.counts.get(description, 0) + 1
 
-    def check_for_defect(
-        self, node: str, operation: AppendRecord | ReadRecord, status: int, data: bytes
-    ) -> None:
-        """Record a response from `node` if it indicates a defect."""
-        if status >= DEFECT and status not in REFUSALS:
-            description = f"{_kind_of(operation)} of client {operation.client}"
-            text = (
-                f"{node} answered {status} to the {description} at "
-                f"{operation.invoked:.6f}: {data[:500]!r}"
-            )
+    def check_for_defect(self, node: str, request: str, response: Response) -> None:
+        """Record the response from `node` to the described request if it indicates a defect."""
+        status, body, _ = response
+        is_expected = self.has_failover and any(kind in body for kind in FAILOVER_PROBLEMS)
+        if status >= DEFECT and status not in REFUSALS and not is_expected:
+            text = f"{node} answered {status} to the {request} at {self.now():.6f}: {body[:500]!r}"
             self.defects.append(Defect(node, text))
 
     def fault(
@@ -138,8 +165,7 @@ class RecordingClient:
 
     Attributes:
         was_connected: Whether the last operation connected to a node.
-        last_response: The status, body and headers of the last response, or None if it was
-            incomplete.
+        last_response: The last response, or None if it was incomplete.
     """
 
     def __init__(self, recording: Recording, number: int, *, timeout_s: float = 10.0) -> None:
@@ -149,7 +175,14 @@ class RecordingClient:
         self._connections: dict[str, http.client.HTTPConnection] = {}
         self.was_connected = False
         self._is_unanswered = False
-        self.last_response: tuple[int, bytes, Mapping[str, str]] | None = None
+        self.last_response: Response | None = None
+        self._turn = number
+
+    @property
+    def writable_node(self) -> str:
+        """The node that gets this client's next change. A failure moves on to another one."""
+        nodes = self.recording.writable_nodes
+        return nodes[self._turn % len(nodes)]
 
     def append(
         self,
@@ -159,55 +192,83 @@ class RecordingClient:
         key: str | None = None,
         timeout: float | None = None,
         give_up_s: float | None = None,
+        topic: str | None = None,
+        expect: str | None = None,
+        node: str | None = None,
     ) -> AppendRecord:
-        """Send an append to the master, and return its history record.
+        """Send an append, by default to `writable_node`, and return its history record.
 
         Args:
             timeout: The seconds after which the master responds with "pending".
             give_up_s: The seconds after which the client disconnects, overriding `timeout_s`.
         """
-        recording = self.recording
-        post = Post.of(messages, w=w, key=key, timeout=timeout)
+        recording, node = self.recording, node or self.writable_node
+        post = Post.of(messages, key=key, w=w, timeout=timeout, topic=topic, expect=expect)
+        if topic is not None:
+            recording.topics.topic_by_message.update(dict.fromkeys(messages, topic))
         line = AppendRecord(self.number, recording.now(), "unknown", list(messages), w, key=key)
-        response = self._call(
-            recording.nodes[0], "POST", post.path, post.body, post.headers, give_up_s=give_up_s
-        )
+        response = self._call(node, "POST", post.path, post.body, post.headers, give_up_s=give_up_s)
         if response is not None:
-            status, data, headers = response
-            record_response(recording, line, status, data, headers)
+            record_response(recording, node, line, response)
+            if expect is None:
+                recording.count(f"responses with status {response.status}")
         else:
             line.given_up = recording.now()
             if self._is_unanswered:
                 recording.unanswered.append(line)
+        self._turn += line.outcome != "ok"
         recording.write(line)
         return line
 
-    def read(self, node: str, *, first: int = 1, limit: int | None = None) -> ReadRecord:
-        """Read from `node`, starting at id `first`, and return the history record."""
+    def read(
+        self, node: str, *, first: int = 1, limit: int | None = None, is_linearizable: bool = False
+    ) -> ReadRecord:
+        """Read from `node`, and return the history record.
+
+        Args:
+            first: The first id to read. 1 means the oldest entry that was not trimmed.
+        """
         recording = self.recording
         query = f"?from={first}" + ("" if limit is None else f"&limit={limit}")
-        invoked = recording.now()
+        query += "&level=master&timeout=1" if is_linearizable else ""
+        line = ReadRecord(self.number, recording.now(), node, "unknown", first=first)
+        line.is_linearizable = line.is_conditional = is_linearizable
         response = self._call(node, "GET", f"/logs{query}", None, {})
-        line = ReadRecord(
-            self.number, invoked, node, "unknown", first=first, is_whole=limit is None
-        )
         if response is not None:
-            status, data, headers = response
             line.returned = recording.now()
-            line.outcome = "ok" if status == 200 else "refused"
-            recording.check_for_defect(node, line, status, data)
-            line.has_master = "log-master" not in headers
-            if status == 200:
-                entries = json.loads(data)
+            line.outcome = "ok" if response.status == 200 else "refused"
+            recording.check_for_defect(node, f"read of client {self.number}", response)
+            line.has_master = "log-master" not in response.headers
+            if response.status == 410:
+                recording.trims.check_start(first + 1, f"a 410 from {node}")
+            if response.status == 200:
+                log_start = int(response.headers["log-first"])
+                recording.trims.check_start(log_start, f"a read of {node}")
+                line.first = max(log_start, 1) if first == 1 else first
+                entries = json.loads(response.body)
                 ids = [entry["id"] for entry in entries]
                 line.messages = [entry["message"] for entry in entries]
                 line.is_whole = limit is None or len(ids) < limit
-                if ids != list(range(first, first + len(ids))):
+                if ids != list(range(line.first, line.first + len(ids))):
                     line.ids = ids
         else:
             line.given_up = recording.now()
         recording.write(line)
         return line
+
+    def request(self, node: str, method: str, path: str, body: object = None) -> Response | None:
+        """Make a request that the history does not describe. Return None without a response."""
+        text = None if body is None else json.dumps(body)
+        response = self._call(node, method, path, text, {"content-type": "application/json"})
+        if response is not None:
+            self.recording.check_for_defect(node, f"request {method} {path}", response)
+        return response
+
+    def request_master(self, method: str, path: str, body: object) -> Response | None:
+        """Like `request`, for a change that the master decides."""
+        response = self.request(self.writable_node, method, path, body)
+        self._turn += response is None or response.status >= 500
+        return response
 
     def _call(
         self,
@@ -218,8 +279,8 @@ class RecordingClient:
         headers: Mapping[str, str],
         *,
         give_up_s: float | None = None,
-    ) -> tuple[int, bytes, Mapping[str, str]] | None:
-        """Return the status, body and headers of a complete response, or None."""
+    ) -> Response | None:
+        """Return the response, or None if it was incomplete."""
         self.last_response = None
         connection = self._connections.get(node)
         if connection is None:
@@ -243,7 +304,8 @@ class RecordingClient:
                 )
             connection.close()
             return None
-        self.last_response = response.status, data, {k.lower(): v for k, v in response.getheaders()}
+        headers = {name.lower(): value for name, value in response.getheaders()}
+        self.last_response = Response(response.status, data, headers)
         return self.last_response
 
     def close(self) -> None:
@@ -260,28 +322,28 @@ class Post:
     headers: Mapping[str, str]
 
     @classmethod
-    def of(cls, messages: Sequence[str], *, w: int, key: str | None, timeout: float | None) -> Self:
-        query = f"?w={w}" + ("" if timeout is None else f"&timeout={timeout}")
+    def of(cls, messages: Sequence[str], *, key: str | None, **parameters: object) -> Self:
+        query = urlencode({name: value for name, value in parameters.items() if value is not None})
         each = [{"message": message} for message in messages]
         headers = {"content-type": "application/json"}
         if key is not None:
             headers["idempotency-key"] = json.dumps(key)
-        return cls(f"/logs{query}", json.dumps(each[0] if len(each) == 1 else each), headers)
+        return cls(f"/logs?{query}", json.dumps(each[0] if len(each) == 1 else each), headers)
 
 
 def record_response(
-    recording: Recording, line: AppendRecord, status: int, data: bytes, headers: Mapping[str, str]
+    recording: Recording, node: str, line: AppendRecord, response: Response
 ) -> None:
-    """Fill in `line` from the response to an append (docs/reference/http.md)."""
-    outcomes: dict[int, Outcome] = {200: "ok", 202: "pending", 500: "unknown"}
+    """Fill in `line` from the response of `node` to an append (docs/reference/http.md)."""
+    outcomes: dict[int, Outcome] = {200: "ok", 202: "pending", 500: "unknown", 502: "unknown"}
     line.returned = recording.now()
-    line.outcome = outcomes.get(status, "refused")
+    line.outcome = outcomes.get(response.status, "refused")
     if line.outcome in {"ok", "pending"}:
-        response = json.loads(data)
-        line.first_id = int(response["log"]["id"] if "log" in response else response["first"])
-    recording.count(f"responses with status {status}")
-    recording.check_for_defect(recording.nodes[0], line, status, data)
-    if "idempotency-replayed" in headers:
+        body = json.loads(response.body)
+        line.first_id = int(body["log"]["id"] if "log" in body else body["first"])
+        recording.master = response.headers.get("log-master", node)
+    recording.check_for_defect(node, f"append of client {line.client}", response)
+    if "idempotency-replayed" in response.headers:
         recording.count("replayed responses")
 
 
@@ -289,116 +351,3 @@ def summarize(line: AppendRecord) -> str:
     """Format an append for display, shortening long messages."""
     messages = [message[:40] for message in line.messages]
     return str(msgspec.structs.replace(line, messages=messages))
-
-
-ClientLoop = Callable[[RecordingClient, Random, threading.Event], None]
-"""A function that runs one client until the event is set."""
-
-
-class Clients:
-    """Clients on threads that append and read at random until they are stopped.
-
-    Args:
-        clients: The number of clients that append and read at random.
-        client_loops: One function for each additional client.
-        concerns: The write concerns from which each append draws one.
-        timeouts: The timeouts from which each append draws one. None means no timeout.
-        reads: The fraction of operations that read from a random node.
-        padding_max: The maximum number of random padding bytes per message.
-        pause_s: The pause after each operation. It is at least 50 ms after a failure.
-    """
-
-    def __init__(
-        self,
-        recording: Recording,
-        *,
-        seed: int,
-        clients: int = 8,
-        client_loops: Sequence[ClientLoop] = (),
-        concerns: Sequence[int] = (1, 2, 3),
-        timeouts: Sequence[float | None] = (None,),
-        reads: float = 0.2,
-        padding_max: int = 0,
-        pause_s: float = 0.0,
-        timeout_s: float = 10.0,
-    ) -> None:
-        self.recording = recording
-        self._seed = seed
-        self._concerns = tuple(concerns)
-        self._timeouts = tuple(timeouts)
-        self._reads = reads
-        self._padding_max = padding_max
-        self._pause_s = pause_s
-        self._timeout_s = timeout_s
-        self._stopping = threading.Event()
-        self.error: Exception | None = None
-        self._threads = [
-            threading.Thread(target=self._run, args=(number, client_loop), name=f"client {number}")
-            for number, client_loop in enumerate(
-                [self._append_and_read] * clients + [*client_loops], start=1
-            )
-        ]
-
-    @property
-    def acknowledged(self) -> int:
-        """The number of appends in the recording whose outcome is "ok"."""
-        return self.recording.counts.get("append ok", 0)
-
-    def __enter__(self) -> Self:
-        for thread in self._threads:
-            thread.start()
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self.stop()
-        if self.error is not None:
-            if error is None:
-                raise self.error
-            error.add_note(f"in addition, a client raised {self.error!r}")
-
-    def stop(self) -> None:
-        """Start no new operations, and wait until the running ones finish or time out."""
-        self._stopping.set()
-        for thread in self._threads:
-            thread.join()
-
-    def _run(self, number: int, client_loop: ClientLoop) -> None:
-        random = Random(f"{self._seed} {number}")
-        client = RecordingClient(self.recording, number, timeout_s=self._timeout_s)
-        try:
-            client_loop(client, random, self._stopping)
-        except Exception as error:  # noqa: BLE001 - `__exit__` raises it again
-            self.error = error
-        finally:
-            client.close()
-
-    def _append_and_read(
-        self, client: RecordingClient, random: Random, stopping: threading.Event
-    ) -> None:
-        message_count = 0
-        next_ids: dict[str, int] = {}
-        while not stopping.is_set():
-            if random.random() < self._reads:
-                node = random.choice(self.recording.nodes)
-                first = max(1, next_ids.get(node, 0) - random.randrange(20))
-                read = client.read(node, first=first)
-                failed = read.outcome != "ok"
-                next_ids[node] = first + len(read.messages or ())
-            else:
-                count = random.choice((1, 1, 1, 5))
-                messages = [
-                    f"{self._seed}-{client.number}-{message_count + one}" for one in range(count)
-                ]
-                message_count += count
-                if self._padding_max:
-                    length = random.randint(0, self._padding_max)
-                    messages = [f"{message} {length * 'x'}" for message in messages]
-                w, timeout = random.choice(self._concerns), random.choice(self._timeouts)
-                append = client.append(messages, w=w, timeout=timeout)
-                failed = append.outcome != "ok"
-            stopping.wait(max(self._pause_s, 0.05 if failed else 0.0))

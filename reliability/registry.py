@@ -13,7 +13,6 @@ from reliability.harnesses import (
     corruption,
     decoders,
     dropped_packets,
-    error_paths,
     failovers,
     full_disks,
     hostile_clients,
@@ -50,7 +49,6 @@ HARNESSES: tuple[Harness, ...] = (
     *slow_disks.HARNESSES,
     *clocks.HARNESSES,
     *decoders.HARNESSES,
-    *error_paths.HARNESSES,
     *soak.HARNESSES,
 )
 

@@ -5,34 +5,59 @@ PURE.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from reliability.harness import Harness
+from reliability.harness import NOT_REACHED, Harness, Mode
 from reliability.journal import Journal
 
-BEGIN, END = "<!-- results: make prove -->", "<!-- end of the results -->"
+RESULTS = "<!-- results: make prove -->", "<!-- end of the results -->"
+NOT_TESTED = "<!-- not tested: make prove -->", "<!-- end of what was not tested -->"
+"""The lines between which each part of the document is generated."""
 
 
-def update_document(text: str, journals: Mapping[Harness, Journal]) -> str:
-    """Return `text` with a new row for each harness that has a result for all of its cases.
-
-    The other rows are left unchanged.
-    """
-    before, _, rest = text.partition(BEGIN)
-    old_table, _, after = rest.partition(END)
-    lines = [
-        "| Row | Harness | Property | Cases | Violations |",
-        "|---:|---|---|---:|---:|",
+def update_document(text: str, commit: str, journals: Mapping[Harness, Journal]) -> str:
+    """Return `text` with the results of `commit`, and a list of what has none."""
+    minutes = sum(journal.spent_s for journal in journals.values()) / 60
+    table = [
+        f"These cases ran on commit `{commit}`, in {minutes:,.0f} minutes.",
+        "",
+        "| Row | Harness | Property | Unit | Failover | Fixed master | No cluster | Violations |",
+        "|---:|---|---|---|---:|---:|---:|---:|",
     ]
+    missing: dict[str, list[str]] = {}
     for harness, journal in sorted(journals.items(), key=lambda pair: pair[0].row):
-        prefix = f"| {harness.row} | `{harness.name}` | {harness.guarantee} |"
-        line = next((line for line in old_table.splitlines() if line.startswith(prefix)), None)
-        if len(journal.results) >= harness.cases:
-            cases = f"{harness.cases * harness.per_case:,} {harness.unit}"
-            line = f"{prefix} {cases} | {harness.cases - len(journal.passed_cases)} |"
-        lines.append(line or f"{prefix} no full run recorded | |")
-    table = "\n".join(lines)
-    return f"{before}{BEGIN}\n{table}\n{END}{after}"
+        units = tested_units(harness, journal)
+        if not units:
+            missing.setdefault("At all", []).append(harness.name)
+            continue
+        if Mode.NO_CLUSTER not in units:
+            for mode in {Mode.FAILOVER, Mode.FIXED} - units.keys():
+                missing.setdefault(f"With {mode}", []).append(harness.name)
+        cells = " | ".join(f"{units[mode]:,}" if mode in units else "-" for mode in Mode)
+        table.append(
+            f"| {harness.row} | `{harness.name}` | {harness.guarantee} | {harness.unit} | {cells} "
+            f"| {len(journal.failed_cases)} |"
+        )
+    not_tested = [
+        f"- {what}: {', '.join(f'`{name}`' for name in names)}."
+        for what, names in sorted(missing.items())
+    ]
+    return _replace(_replace(text, RESULTS, table), NOT_TESTED, not_tested)
+
+
+def tested_units(harness: Harness, journal: Journal) -> Mapping[Mode, int]:
+    """Return how many units ran in each mode. A failed case ended early, and counts as one."""
+    units: Counter[Mode] = Counter()
+    for result in journal.results.values():
+        if NOT_REACHED not in result.counts:
+            units[harness.mode_of(result.case)] += harness.per_case if result.has_passed else 1
+    return units
+
+
+def _replace(text: str, markers: tuple[str, str], lines: Sequence[str]) -> str:
+    begin, end = markers
+    return "\n".join([text[: text.index(begin)] + begin, *lines, text[text.index(end) :]])
 
 
 def format_counts(harnesses: Sequence[tuple[Harness, Journal]]) -> str:

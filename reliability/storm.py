@@ -12,9 +12,10 @@ from random import Random
 
 import httpx2
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import record_disks
 from reliability.recording import Recording
-from tests.support.cluster import MASTER, ProcessCluster, call, wait_live
+from tests.support.cluster import call, wait_live
 from tests.support.waiting import wait_until
 
 SUSPECTED_S, UNHEALTHY_S = 2.0, 5.0
@@ -32,7 +33,7 @@ class Storm:
         paused: The suspended nodes, each with the time at which it was suspended.
     """
 
-    def __init__(self, cluster: ProcessCluster, recording: Recording, random: Random) -> None:
+    def __init__(self, cluster: HarnessCluster, recording: Recording, random: Random) -> None:
         self.cluster = cluster
         self.recording = recording
         self.random = random
@@ -42,6 +43,11 @@ class Storm:
         self._resume_at: dict[str, float] = {}
         self._started_at: dict[str, float] = {}
         self._log_offsets: dict[str, int] = {}
+
+    @property
+    def master(self) -> str:
+        """The node that last acknowledged an append as the master. It may be down or replaced."""
+        return self.cluster.nodes[self.cluster.urls.index(self.recording.master)]
 
     def running(self) -> list[str]:
         return [node for node in self.cluster.nodes if node not in self.down]
@@ -58,7 +64,7 @@ class Storm:
             self.cluster.node[node].wait_for_exit()
             self.counts["nodes killed while paused"] += self.paused.pop(node, None) is not None
             self.counts["nodes killed while starting"] += self._is_starting(node)
-            self.counts[f"{'master' if node == MASTER else 'secondary'} killed"] += 1
+            self.counts[f"{'master' if node == self.master else 'secondary'} killed"] += 1
             self.down.add(node)
             self.recording.fault("kill", self.cluster.url(node))
         self.counts[f"kills of {len(nodes)} at once"] += 1
@@ -117,7 +123,7 @@ class Storm:
 
     def resume(self, node: str) -> None:
         paused_s = time.monotonic() - self.paused.pop(node)
-        if paused_s > SUSPECTED_S and node != MASTER and MASTER in self.up():
+        if paused_s > SUSPECTED_S and node != self.master and self.master in self.up():
             self.counts[f"pauses seen as {self._health_of(node)}"] += 1
         self.cluster.node[node].send(signal.SIGCONT)
         self.counts["pauses"] += 1
@@ -126,9 +132,11 @@ class Storm:
         self.recording.fault("resume", self.cluster.url(node))
 
     def delay(self, node: str, seconds: float) -> None:
-        """Set the injected delay of a running secondary (R12)."""
+        """Set the injected delay of a running node (R12), unless it has been elected master."""
         body = json.dumps({"seconds": seconds})
         response = call("PUT", f"{self.cluster.url(node)}/delay", body=body)
+        if self.cluster.has_failover and "/problems/not-a-secondary" in response.text:
+            return
         assert response.status_code == 200, response.text
         self.counts["delays set"] += 1
         self.recording.fault(f"delay {seconds:g}", self.cluster.url(node))
@@ -161,12 +169,12 @@ class Storm:
     def _health_of(self, node: str) -> str:
         """Return the master's view of a secondary's health."""
         try:
-            response = call("GET", f"{self.cluster.url(MASTER)}/health", timeout_s=2)
+            response = call("GET", f"{self.recording.master}/health", timeout_s=2)
         except httpx2.TransportError:
             return "unknown"
-        each = json.loads(response.content)["secondaries"]
-        [health] = [one["health"] for one in each if one["url"] == self.cluster.url(node)]
-        return str(health)
+        each = json.loads(response.content).get("secondaries") or ()
+        states = (one["health"] for one in each if one["url"] == self.cluster.url(node))
+        return next(states, "unknown")
 
 
 def _catches(number: signal.Signals, status: str) -> bool:

@@ -5,22 +5,25 @@ from __future__ import annotations
 import codecs
 from collections import Counter
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 
 from reliability.bodies import JSON, LINES, Request, all_requests, is_large, mutated, some_requests
-from reliability.harness import Counts, Harness, Violation
+from reliability.clusters import HarnessCluster
+from reliability.convergence import stop_all, wait_equal
+from reliability.harness import Counts, Harness, Violation, mode_of
 from reliability.strict_json import NotStrictJson, messages_in, messages_in_lines, parse
 from tests.http.raw import Connection, Response
 from tests.support import scenarios
-from tests.support.cluster import MASTER, ProcessCluster, verify, wait_live
+from tests.support.cluster import MASTER, verify
 from tests.support.waiting import wait_until
 
 MUTATED = 1_000
 """The number of random mutations that a case sends in addition to the corpus."""
 
 SAMPLE_PER_GROUP = 5
-"""The requests of each kind in case 0, the short case that `make test-long` runs."""
+"""The requests of each kind in a short case."""
 
 RESTARTS = 3
 """How many times a full case restarts all nodes."""
@@ -33,7 +36,7 @@ class _LogChecker:
         messages: The messages that the log must contain.
     """
 
-    def __init__(self, cluster: ProcessCluster) -> None:
+    def __init__(self, cluster: HarnessCluster) -> None:
         self._cluster = cluster
         self._connections: dict[str, Connection] = {}
         self._last_body = b"[]"
@@ -59,13 +62,13 @@ class _LogChecker:
         assert isinstance(value, dict), response
         if "log" in value:
             return [value["log"]["message"]]
-        entries = parse(self._read(MASTER, "a batch"))
+        entries = parse(self._read(MASTER, "a batch", "?level=master"))
         assert isinstance(entries, list), entries
         return [entry["message"] for entry in entries[-value["count"] :]]
 
     def check(self, description: str) -> None:
         """Wait until all nodes return the stored messages as identical, strict JSON."""
-        body = self._read(MASTER, description)
+        body = self._read(MASTER, description, "?level=master")
         if body != self._last_body:
             self._check_entries(body, description)
             self._last_body = body
@@ -73,9 +76,8 @@ class _LogChecker:
             self._wait_for_body(node, body, description)
 
     def _wait_for_body(self, node: str, body: bytes, description: str) -> None:
-        if (
-            self._read(node, description) != body
-        ):  # an append with a low `w` may not have arrived yet
+        # An append with a low `w` may not have arrived yet.
+        if self._read(node, description) != body:
             wait_until(
                 lambda: self._read(node, description) == body,
                 f"{node} returns the same log as the master, after {description}",
@@ -100,8 +102,9 @@ class _LogChecker:
                 f"GET /logs returns {body[-300:]!r}, not {expected[-3:]!r}, after {description}"
             )
 
-    def _read(self, node: str, description: str) -> bytes:
-        response = self._exchange(node, b"GET /logs HTTP/1.1\r\nHost: x\r\n\r\n", description)
+    def _read(self, node: str, description: str, query: str = "") -> bytes:
+        request = f"GET /logs{query} HTTP/1.1\r\nHost: x\r\n\r\n"
+        response = self._exchange(node, request.encode(), description)
         self.counts["reads"] += 1
         if response.status != 200 or response.headers["content-type"] != "application/json":
             raise Violation(
@@ -133,18 +136,19 @@ class _LogChecker:
         return response
 
 
-def run(case: int, directory: Path) -> Counts:
+def run(case: int, directory: Path, *, is_brief: bool = False) -> Counts:
     """Send the corpus in an order that the case selects, plus generated requests."""
     random = Random(f"bad input {case}")
-    if case == 0:
+    if is_brief:
         requests = some_requests(SAMPLE_PER_GROUP)
     else:
         requests = all_requests()
         requests += [mutated(random) for _ in range(MUTATED)]
         random.shuffle(requests)
         requests.sort(key=is_large)
-    restarts = {random.randrange(len(requests)) for _ in range(RESTARTS - 1)} if case else set()
-    with ProcessCluster(directory) as cluster, closing(_LogChecker(cluster)) as log:
+    restarts = {random.randrange(len(requests)) for _ in range(0 if is_brief else RESTARTS - 1)}
+    cluster = HarnessCluster(directory, mode_of(case))
+    with cluster, closing(_LogChecker(cluster)) as log:
         cluster.start_all()
         scenarios.wait_linked(cluster)
         log.messages.append("is everybody there?")
@@ -154,28 +158,29 @@ def run(case: int, directory: Path) -> Counts:
                 _restart(log, cluster, random)
         _restart(log, cluster, random)
         log.close()
-        for node in cluster.nodes:
-            cluster.stop(node)
+        wait_equal(cluster)
+        stop_all(cluster)
         verify(cluster)
     return {"requests": len(requests), "restarts": len(restarts) + 1, **log.counts}
 
 
 def _check_request(
-    log: _LogChecker, cluster: ProcessCluster, request: Request, *, case: int, number: int
+    log: _LogChecker, cluster: HarnessCluster, request: Request, *, case: int, number: int
 ) -> None:
     description = f"request {number} of case {case}: {request}"
-    for node in cluster.nodes[1:]:
+    for node in () if cluster.has_failover else cluster.nodes[1:]:
         refused = log.send(node, request)
         if refused.status < 400:
             raise Violation(f"{node} is a secondary and answered {refused} to {description}")
-    response = log.send(MASTER, request)
+    node = cluster.nodes[number % len(cluster.nodes)] if cluster.has_failover else MASTER
+    response = log.send(node, request)
     stores = request.stores
     if stores is None and not request.query:
         stores = _expected_messages(request)
     is_stored = response.status in {200, 202}
     if stores is not None and is_stored != bool(stores):
         raise Violation(
-            f"the master answered {response.status} {response.body[:500]!r} to {description}"
+            f"{node} answered {response.status} {response.body[:500]!r} to {description}"
         )
     if is_stored and "idempotency-replayed" not in response.headers:
         log.messages += log.stored_by(response) if stores is None else stores
@@ -189,14 +194,13 @@ def _expected_messages(request: Request) -> tuple[str, ...] | None:
     return messages_in_lines(body) if request.headers == (LINES,) else None
 
 
-def _restart(log: _LogChecker, cluster: ProcessCluster, random: Random) -> None:
+def _restart(log: _LogChecker, cluster: HarnessCluster, random: Random) -> None:
     log.close()
     end = random.choice((cluster.stop, cluster.kill))
     for node in cluster.nodes:
         end(node)
     cluster.start_all()
-    for node in cluster.nodes:
-        wait_live(cluster, node)
+    wait_equal(cluster)
     scenarios.wait_linked(cluster)
     log.messages.append("is everybody there?")
     log.check("a restart of all nodes")
@@ -215,6 +219,7 @@ HARNESSES = (
         unit="corpus runs",
         cases=30,
         run=run,
-        sample=(0,),
+        quick=partial(run, 0, is_brief=True),
+        minutes=1,
     ),
 )

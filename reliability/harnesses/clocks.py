@@ -5,7 +5,6 @@ Each node runs under libfaketime with its own clock, which is changed while the 
 
 from __future__ import annotations
 
-import json
 import re
 import threading
 import time
@@ -13,23 +12,26 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from random import Random
 from typing import Self
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
-from reliability.harness import Counts, Harness, Violation
-from reliability.recording import Clients, Recording, RecordingClient
+from reliability.disks import segment_files
+from reliability.harness import Counts, Harness, Violation, mode_of
+from reliability.recording import Recording, RecordingClient
+from reliability.workload import Clients
 from replog.history.records import AppendRecord
 from tests.support.clocks import NodeClock
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, wait_live
+from tests.support.cluster import MASTER, S1, S2, call, wait_live
 from tests.support.prerequisites import FAKETIME
 from tests.support.scenarios import LONG_S
 from tests.support.waiting import wait_until
 
 CASES = 60
-"""The number of full cases. Later ones are short, skip the health check and run in tests."""
 HOUR_S = 3600.0
 YEAR_S = 365 * 24 * HOUR_S
 IMPLAUSIBLE_S = HOUR_S / 2
@@ -44,7 +46,7 @@ TRAILER_TIME = re.compile(rb'^\{"batch":\{.*?"time":"([^"]+)"', re.MULTILINE)
 class CaseContext:
     """The cluster, clocks and random choices of one case."""
 
-    cluster: ProcessCluster
+    cluster: HarnessCluster
     clocks: dict[str, NodeClock]
     recording: Recording
     random: Random
@@ -70,7 +72,7 @@ Fault = Callable[[CaseContext], None]
 
 def jumps(context: CaseContext) -> None:
     """Make each clock jump independently by up to an hour in either direction."""
-    context.clocks[MASTER].set(HOUR_S)
+    context.clocks[context.cluster.by_role()[0]].set(HOUR_S)
     _append(context)
 
     def jump() -> None:
@@ -90,9 +92,12 @@ def _append(context: CaseContext) -> None:
 def jumps_while_appends_wait(context: CaseContext) -> None:
     """Check that clock jumps affect neither timeouts nor idempotency keys."""
     client = RecordingClient(context.recording, 80, timeout_s=LONG_S)
+    master, _, secondary = context.cluster.by_role()
+    context.recording.writable_nodes = [context.cluster.url(master)]
+    context.recording.trims.retain(client, after_id=context.recording.highest_id)
     first = client.append(["once"], w=2, key="once")
     context.set_all(lambda: -HOUR_S)
-    context.cluster.kill(S2)
+    context.cluster.kill(secondary)
     with WaitingClient(context.recording) as waiting:
         context.set_all(lambda: HOUR_S)
         short = client.append(["not for long"], w=3, timeout=0.3)
@@ -101,7 +106,7 @@ def jumps_while_appends_wait(context: CaseContext) -> None:
         again = client.append(["once"], w=2, key="once")
         if waiting.append is not None:
             raise Violation(f"R11: a wait for {IMPLAUSIBLE_S} s ended early: {waiting.append}")
-        context.cluster.start(S2)
+        context.cluster.start(secondary)
     client.close()
     outcomes = [short.outcome, also_short.outcome, again.outcome, waiting.outcome]
     if outcomes != ["pending", "pending", "ok", "ok"] or again.first_id != first.first_id:
@@ -142,10 +147,11 @@ def drift(context: CaseContext) -> None:
 
 def far_future(context: CaseContext) -> None:
     """Set the master's clock a century ahead for a while. Its trailers keep that time."""
-    context.clocks[MASTER].set(100 * YEAR_S)
+    clock = context.clocks[context.cluster.by_role()[0]]
+    clock.set(100 * YEAR_S)
     _append(context)
     context.hold(lambda: None)
-    context.clocks[MASTER].set(0)
+    clock.set(0)
 
 
 def behind_after_a_restart(context: CaseContext) -> None:
@@ -195,21 +201,23 @@ At a ratio of two, heartbeats seem 1 s apart instead of 0.5 s, well below the 2 
 """
 JUMP_MIN_S: dict[Fault, float] = {jumps: 0.9 * HOUR_S, far_future: 99 * YEAR_S}
 """The minimum gap between two consecutive trailers, which proves that libfaketime worked."""
-BRIEF: tuple[Fault, ...] = (jumps,)
 
 
-def set_clocks(case: int, directory: Path) -> Counts:
-    """Change the clocks of three nodes under load, and check the history."""
+def set_clocks(case: int, directory: Path, *, is_brief: bool = False) -> Counts:
+    """Change the clocks of three nodes under load, and check the history.
+
+    Args:
+        is_brief: Whether the fault is short, and changes of health are allowed.
+    """
     random = Random(f"clocks {case}")
-    is_brief = case >= CASES
-    fault = BRIEF[case - CASES] if is_brief else FAULTS[case % len(FAULTS)]
-    with ProcessCluster(directory) as cluster:
+    fault = FAULTS[case % len(FAULTS)]
+    with HarnessCluster(directory, mode_of(case)) as cluster:
         clocks = {name: NodeClock(node) for name, node in cluster.node.items()}
         for clock in clocks.values():
             if fault in MONOTONIC_RATES:
                 clock.run_at(random.choice(MONOTONIC_RATES[fault]))
         cluster.start_all()
-        with Recording(directory / "run.jsonl", cluster.urls) as recording:
+        with cluster.record() as recording:
             hold_s = 0.5 if is_brief else random.uniform(2, 6)
             context = CaseContext(cluster, clocks, recording, random, hold_s)
             stalls = StallMonitor()
@@ -229,7 +237,9 @@ def set_clocks(case: int, directory: Path) -> Counts:
                 raise Violation(f"R11: health or links changed: {changes}\n{cluster.explain()}")
             _check_reported_ages(cluster)
             checked_counts = converge_and_check(cluster, recording)
-            jumped_s = _longest_between_trailers_s(cluster)
+            jumped_s = _longest_between_trailers_s(
+                segment_files(cluster.master.data, recording.trims.archive)
+            )
     if jumped_s < JUMP_MIN_S.get(fault, 0.0):
         raise Violation(
             f"libfaketime had no effect: the master's clock jumped by only {jumped_s} s"
@@ -243,14 +253,14 @@ def set_clocks(case: int, directory: Path) -> Counts:
     }
 
 
-def _wait_for_acks(cluster: ProcessCluster, clients: Clients) -> None:
+def _wait_for_acks(cluster: HarnessCluster, clients: Clients) -> None:
     reached = clients.acknowledged
     wait_until(
         lambda: clients.acknowledged > reached + 20, "appends continue", explain=cluster.explain
     )
 
 
-def _wait_healthy(cluster: ProcessCluster) -> None:
+def _wait_healthy(cluster: HarnessCluster) -> None:
     wait_until(
         lambda: all(one["health"] == "HEALTHY" for one in _secondary_statuses(cluster)),
         "all are healthy",
@@ -258,25 +268,23 @@ def _wait_healthy(cluster: ProcessCluster) -> None:
     )
 
 
-def _secondary_statuses(cluster: ProcessCluster) -> list[dict[str, object]]:
-    health = json.loads(call("GET", f"{cluster.url(MASTER)}/health").content)
-    statuses: list[dict[str, object]] = health["secondaries"]
-    return statuses
+def _secondary_statuses(cluster: HarnessCluster) -> list[dict[str, object]]:
+    return list(cluster.secondary_reports(cluster.by_role()[0]).values())
 
 
-def _changes(cluster: ProcessCluster) -> Counter[str]:
+def _changes(cluster: HarnessCluster) -> Counter[str]:
     """Return how many health and link changes each node has logged."""
     changes = {name: STATE_CHANGE.findall(node.output()) for name, node in cluster.node.items()}
     return Counter({name: len(each) for name, each in changes.items()})
 
 
-def _check_reported_ages(cluster: ProcessCluster) -> None:
+def _check_reported_ages(cluster: HarnessCluster) -> None:
     """Check that the ages that nodes report do not come from a wall clock."""
     for one in _secondary_statuses(cluster):
         silent_s = one["last_contact_s"]
         if not isinstance(silent_s, float) or not 0 <= silent_s < IMPLAUSIBLE_S:
             raise Violation(f"R11: {one['url']} was last contacted {silent_s} s ago")
-    for name in (S1, S2):
+    for name in cluster.by_role()[1:]:
         response = call(
             "GET", f"{cluster.url(name)}/logs?limit=1&max_lag_ms={IMPLAUSIBLE_S * 1000:.0f}"
         )
@@ -285,11 +293,11 @@ def _check_reported_ages(cluster: ProcessCluster) -> None:
             raise Violation(f"R11: {name} reports a lag of {lag_s} s: {response.text[:200]}")
 
 
-def _longest_between_trailers_s(cluster: ProcessCluster) -> float:
+def _longest_between_trailers_s(segments: list[Path]) -> float:
     """Return the largest time gap between consecutive trailers, which must be in order."""
     times = [
         datetime.fromisoformat(found.decode())
-        for path in cluster.master.segment_files()
+        for path in segments
         for found in TRAILER_TIME.findall(path.read_bytes())
     ]
     gaps = [(after - before).total_seconds() for before, after in pairwise(times)]
@@ -331,9 +339,10 @@ HARNESSES = (
             "or is set a century ahead or back to 1970"
         ),
         unit="runs",
-        cases=CASES + len(BRIEF),
+        cases=CASES,
         run=set_clocks,
-        sample=tuple(range(CASES, CASES + len(BRIEF))),
+        quick=partial(set_clocks, 0, is_brief=True),
+        minutes=1,
         needs=(FAKETIME,),
     ),
 )

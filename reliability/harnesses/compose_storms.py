@@ -6,15 +6,16 @@ import atexit
 import time
 from collections import Counter
 from contextlib import ExitStack
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from random import Random
 from tempfile import mkdtemp
 
 from reliability.convergence import converge_and_check, wait_equal
-from reliability.harness import Counts, Harness
-from reliability.recording import Clients, Recording
-from tests.support.cluster import wait_live
+from reliability.harness import Counts, Harness, Mode, mode_of
+from reliability.recording import Recording
+from reliability.workload import Clients
+from tests.support.cluster import responds, wait_live
 from tests.support.containers import ComposeCluster, built_image, docker
 from tests.support.prerequisites import DOCKER
 from tests.support.waiting import wait_until
@@ -26,10 +27,14 @@ def run_storm(case: int, directory: Path) -> Counts:
     """Apply `FAULTS` faults to the containers of compose.yaml, and check the history."""
     random = Random(f"compose-storms {case}")
     counts: Counter[str] = Counter()
-    with ComposeCluster(directory, image=_image()) as cluster:
+    has_failover = mode_of(case) is Mode.FAILOVER
+    settings = {"FAILOVER": "new" if has_failover else "off"}
+    with ComposeCluster(directory, image=_image(), settings=settings) as cluster:
         cluster.start_all()
         urls = [cluster.url(node) for node in cluster.nodes]
-        with Recording(directory / "run.jsonl", urls) as recording:
+        for url in urls:
+            wait_until(partial(responds, f"{url}/readyz?caught_up=1"), f"{url} has joined")
+        with Recording(directory / "run.jsonl", urls, has_failover=has_failover) as recording:
             with Clients(recording, seed=case, clients=6, timeout_s=2.0) as clients:
                 for _ in range(FAULTS):
                     _wait_for_acks(cluster, clients)
@@ -130,7 +135,8 @@ HARNESSES = (
         cases=25,
         per_case=FAULTS,
         run=run_storm,
-        sample=(),  # containers are slow, and `kill-storms` uses the same clients and checker
+        quick=None,  # building the image takes minutes
+        minutes=1.5,
         needs=(DOCKER,),
     ),
 )

@@ -13,7 +13,7 @@ from reliability.fuzzing.mutation import mutated
 from reliability.fuzzing.request_targets import REQUEST_TARGETS
 from reliability.fuzzing.storage_targets import STORAGE_TARGETS
 from reliability.fuzzing.target import Target
-from reliability.harness import Counts, Harness, Violation
+from reliability.harness import Counts, Harness, Mode, Violation, always
 
 TARGETS: tuple[Target, ...] = (*STORAGE_TARGETS, *REQUEST_TARGETS)
 CORPUS = Path(__file__).parents[1] / "corpus"
@@ -69,7 +69,7 @@ def _decode_measured(target: Target, data: bytes) -> bool:
     return is_valid
 
 
-def _run(target: Target, case: int) -> Counts:
+def _run(target: Target, case: int, *, runs: int = RUNS) -> Counts:
     random = Random(f"{target.name} {case}")
     corpus: Sequence[bytes] = (*target.seeds, *load_corpus(target))
     valid = sum(check_input(target, data, measured=True) for data in corpus)
@@ -77,7 +77,7 @@ def _run(target: Target, case: int) -> Counts:
         raise Violation(f"{target.name}: the decoder rejected every input of its corpus")
     large_bytes = LARGE_FACTOR * max(map(len, corpus))
     measured = large = 0
-    for number in range(RUNS):
+    for number in range(runs):
         data = mutated(random, corpus, target.tokens, target.bytes_max)
         is_large = len(data) > large_bytes
         is_measured = is_large or number % MEASURED_EVERY == 0
@@ -101,7 +101,9 @@ def _harness(target: Target) -> Harness:
         unit="runs",
         cases=1_000,
         run=lambda case, _: _run(target, case),
-        sample=(),  # reliability/tests/test_decoders.py runs a part of each
+        quick=lambda _: _run(target, 0, runs=100),
+        mode_of=always(Mode.NO_CLUSTER),
+        minutes=0.1,
         per_case=RUNS,
         is_parallel=True,
     )

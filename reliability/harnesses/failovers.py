@@ -12,10 +12,11 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Self
 
-from reliability.harness import Counts, Harness, Violation
+from reliability.harness import Counts, Harness, Mode, Violation, always
 from replog import Client
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, replog, verify, wait_live
 from tests.support.namespaces import Hosts
@@ -37,7 +38,8 @@ TRANSFER_S = 16
 class Appender:
     """Appends entries one at a time, and records which were acknowledged and when the last was."""
 
-    def __init__(self, cluster: ProcessCluster) -> None:
+    def __init__(self, cluster: ProcessCluster, resume_timeout_s: float) -> None:
+        self._resume_timeout_s = resume_timeout_s
         self.acknowledged: list[str] = []
         self.last_at = time.monotonic()
         self._client = Client(cluster.urls, retry_for=120)
@@ -68,15 +70,17 @@ class Appender:
             lambda: len(self.acknowledged) > count + ENTRIES, f"appends continue: {description}"
         )
         took_s = self.last_at - started_at
-        if took_s > RESUME_TIMEOUT_S:
+        if took_s > self._resume_timeout_s:
             raise Violation(f"{description}: appends resumed only after {took_s:.1f} s")
         return took_s
 
 
 @contextmanager
-def appending(cluster: ProcessCluster) -> Iterator[Appender]:
+def appending(
+    cluster: ProcessCluster, *, resume_timeout_s: float = RESUME_TIMEOUT_S
+) -> Iterator[Appender]:
     """Yield a running client, and check the nodes' logs after the faults have ended."""
-    with Appender(cluster) as appender:
+    with Appender(cluster, resume_timeout_s) as appender:
         yield appender
     wait_equal(cluster)
     with Client(cluster.urls) as client:
@@ -161,11 +165,13 @@ def _highest_logged_epoch(cluster: ProcessCluster) -> int:
     )
 
 
-def hanging_disk(cluster: ProcessCluster, _: ExitStack) -> Counts:
+def hanging_disk(
+    cluster: ProcessCluster, _: ExitStack, *, resume_timeout_s: float = RESUME_TIMEOUT_S
+) -> Counts:
     """Make every sync on the master's disk hang."""
     disk = SlowDisk(cluster.master, cluster.master.data.parent / "slow")
     cluster.start_all().wait_voting()
-    with appending(cluster) as appender:
+    with appending(cluster, resume_timeout_s=resume_timeout_s) as appender:
         appender.wait_for_progress("before")
         disk.hold()
         took_s = appender.wait_for_progress("the master's disk hangs")
@@ -227,6 +233,12 @@ def run_fault(case: int, directory: Path) -> Counts:
         return {**FAULTS[name](cluster, stack), name: 1}
 
 
+def run_untimed(directory: Path) -> Counts:
+    """Make the master's disk hang, and accept any delay until appends resume."""
+    with ProcessCluster(directory, failover=True) as cluster, ExitStack() as stack:
+        return hanging_disk(cluster, stack, resume_timeout_s=inf)
+
+
 HARNESSES = (
     Harness(
         name="failovers",
@@ -239,7 +251,9 @@ HARNESSES = (
         unit="faults",
         cases=3 * len(FAULTS),
         run=run_fault,
-        sample=(0,),
+        quick=run_untimed,
+        mode_of=always(Mode.FAILOVER),
+        minutes=2,
         needs=(NAMESPACES,),
     ),
 )

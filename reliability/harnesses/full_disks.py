@@ -9,17 +9,19 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Mapping
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from random import Random
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check, snapshot_disks
-from reliability.harness import Counts, Harness, Violation
-from reliability.recording import Clients, Recording, RecordingClient
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, wait_live
+from reliability.harness import Counts, Harness, Violation, mode_of
+from reliability.recording import Recording, RecordingClient
+from reliability.workload import Clients
+from tests.support.cluster import MASTER, S1, S2, call, wait_live
 from tests.support.heartbeats import wait_for_heartbeats
-from tests.support.patched import patch
 from tests.support.prerequisites import ROOT
 from tests.support.small_disk import SmallDisk, small_disk
 from tests.support.waiting import wait_until
@@ -36,14 +38,19 @@ def run_full(case: int, directory: Path) -> Counts:
     """Fill the disks three times, and check every response given meanwhile."""
     full_nodes, method = FULL_NODE_SETS[case % 3], FILL_METHODS[case // 3 % 3]
     random = Random(case)
-    with cluster_on_small_disks(directory, full_nodes) as (cluster, disks):
-        # Bytes run out in the middle of a segment, and inodes when the next one is created.
-        patches = ("small_segments",) if method == "inodes" or case // 9 % 2 else ()
-        for node in cluster.node.values():
-            patch(node, *patches)
+    # Bytes run out in the middle of a segment, and inodes when the next one is created.
+    has_small_segments = method == "inodes" or case // 9 % 2 == 0
+    with ExitStack() as stack:
+        disks = {
+            name: stack.enter_context(small_disk(directory / name, size=SIZE, files=INODES))
+            for name in full_nodes
+        }
+        cluster = stack.enter_context(
+            HarnessCluster(directory, mode_of(case), has_small_segments=has_small_segments)
+        )
         check_first_start_on_a_full_disk(cluster, disks, full_nodes[-1])
         cluster.start_all()
-        with Recording(directory / "run.jsonl", cluster.urls) as recording:
+        with cluster.record() as recording:
             scenario = FullDisks(cluster, disks, recording, case=case)
             for number in range(FILLS_PER_CASE):
                 scenario.run_full(method, random, restarts=number == FILLS_PER_CASE - 1)
@@ -51,21 +58,8 @@ def run_full(case: int, directory: Path) -> Counts:
             return {**converge_and_check(cluster, recording), **scenario.counts}
 
 
-@contextmanager
-def cluster_on_small_disks(
-    directory: Path, full_nodes: tuple[str, ...]
-) -> Iterator[tuple[ProcessCluster, Mapping[str, SmallDisk]]]:
-    """Yield a cluster that is not yet started, and the small disks of `full_nodes`."""
-    with ExitStack() as stack:
-        disks = {
-            name: stack.enter_context(small_disk(directory / name, size=SIZE, files=INODES))
-            for name in full_nodes
-        }
-        yield stack.enter_context(ProcessCluster(directory)), disks
-
-
 def check_first_start_on_a_full_disk(
-    cluster: ProcessCluster, disks: Mapping[str, SmallDisk], node: str
+    cluster: HarnessCluster, disks: Mapping[str, SmallDisk], node: str
 ) -> None:
     """Check that a new node on a full disk reports that it cannot create a log."""
     disks[node].fill(leave=0)
@@ -82,7 +76,7 @@ class FullDisks:
 
     def __init__(
         self,
-        cluster: ProcessCluster,
+        cluster: HarnessCluster,
         disks: Mapping[str, SmallDisk],
         recording: Recording,
         *,
@@ -96,7 +90,8 @@ class FullDisks:
         self._case = case
         self._fill_count = 0
         self._probes = 0
-        self._is_master_full = MASTER in disks
+        # With failover, a master whose disk is full hands over to a node that has space.
+        self._must_refuse = len(disks) == len(NODES) if cluster.has_failover else MASTER in disks
 
     def run_full(self, method: str, random: Random, *, restarts: bool) -> None:
         """Fill the disks under load, check what still works, and free the space."""
@@ -110,6 +105,7 @@ class FullDisks:
             padding_max=60_000 if method == "appends" else 4_000,
             reads=0.02 if method == "appends" else 0.2,
         )
+        self.recording.trims.retain(self)  # a trim would free space
         with clients:
             self._fill(method, random)
             for name in self.disks:
@@ -125,6 +121,7 @@ class FullDisks:
                 now = {node.name: node.pid for node in self.cluster.node.values()}
                 assert now == pids, "a node exited because its disk is full"
             self._free(method)
+            self.recording.trims.release(self)
             self._await_resumed()
         self.counts[f"full by {method}"] += 1
 
@@ -133,8 +130,9 @@ class FullDisks:
 
         The master's disk is filled last, or appends would use its space too early.
         """
-        for name, disk in sorted(self.disks.items(), key=lambda item: item[0] == MASTER):
-            is_last = name == MASTER
+        master = self.cluster.by_role()[0]
+        for name, disk in sorted(self.disks.items(), key=lambda item: item[0] == master):
+            is_last = name == master
             if method == "files":
                 disk.fill(leave=random.randint(0, 65_536) + (131_072 if is_last else 0))
             elif method == "inodes":
@@ -146,10 +144,13 @@ class FullDisks:
         for disk in self.disks.values():
             if method == "appends":
                 # The disk must also have room for the entries that other nodes stored meanwhile.
-                log_bytes = sum(path.stat().st_size for path in self.cluster.master.segment_files())
+                log_bytes = max(map(self._log_bytes, self.cluster.nodes))
                 disk.resize(f"{(log_bytes >> 20) + 4}m")
             else:
                 disk.free()
+
+    def _log_bytes(self, node: str) -> int:
+        return sum(path.stat().st_size for path in self.cluster.node[node].segment_files())
 
     def _await_full(self, name: str) -> None:
         wait_until(
@@ -167,13 +168,20 @@ class FullDisks:
                 raise Violation(
                     f"{node} failed a read while a disk was full: {self.client.last_response}"
                 )
-        wait_for_heartbeats(self.cluster, MASTER)
-        if self._is_master_full:
+        if not self.cluster.has_failover:
+            wait_for_heartbeats(self.cluster, MASTER)
+        if self._must_refuse:
             wait_until(self._is_refused, "an append is refused", explain=self.cluster.explain)
             self.counts["refused for lack of space"] += 1
         else:
+            [full_node] = self.disks
+            wait_until(
+                lambda: self.cluster.by_role()[0] != full_node,
+                "a node with space is the master",
+                explain=self.cluster.explain,
+            )
             append = self.client.append([self._probe()], w=2)
-            if append.outcome != "ok" or self._status(S1) != "disk-full":
+            if append.outcome != "ok" or self._status(full_node) != "disk-full":
                 raise Violation(f"P8: w=2 waited for the full disk of a third node: {append}")
             self.counts["acknowledged despite a full disk"] += 1
 
@@ -187,8 +195,12 @@ class FullDisks:
         problem = json.loads(body)
         if problem["type"] == "/problems/not-ready":
             return False  # The master has just started and is waiting for reports.
+        if self.cluster.has_failover and problem["type"] == "/problems/outcome-unknown":
+            return False  # Only the master had space, and it did not know that yet.
+        reasons = ("No space left", "too many secondaries are out of disk space")
+        has_reason = any(reason in problem["detail"] for reason in reasons)
         actual = (status, problem["type"], "retry-after" in headers)
-        if actual != (507, "/problems/disk-full", True) or "No space left" not in problem["detail"]:
+        if actual != (507, "/problems/disk-full", True) or not has_reason:
             raise Violation(f"an append on a full disk was answered {self.client.last_response}")
         return True
 
@@ -201,7 +213,7 @@ class FullDisks:
         for name in self.disks:
             wait_live(self.cluster, name)
         self._await_readable()
-        if self._is_master_full:
+        if self._must_refuse:
             wait_until(self._is_refused, "an append is refused", explain=self.cluster.explain)
             self.counts["started on a full disk"] += 1
 
@@ -243,7 +255,8 @@ HARNESSES = (
         cases=54,
         per_case=FILLS_PER_CASE,
         run=run_full,
-        sample=(),
+        quick=partial(run_full, 1),
+        minutes=2.5,
         needs=(ROOT,),
     ),
 )

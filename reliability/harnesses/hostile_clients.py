@@ -9,12 +9,15 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from random import Random
 from statistics import median
 from typing import Final
 
-from reliability.harness import Counts, Harness, Violation
+from reliability.clusters import HarnessCluster
+from reliability.convergence import stop_all, wait_equal
+from reliability.harness import Counts, Harness, Violation, mode_of
 from reliability.normal_clients import CLIENTS, RECONNECTING_CLIENTS, AppendResults
 from tests.http.raw import Connection
 from tests.support import scenarios
@@ -261,7 +264,7 @@ def _attack_a_cluster(case: int, directory: Path) -> _Outcome:
     attack, count = _attack_of(case)
     random = Random(f"hostile {case}")
     directory.mkdir()
-    with ProcessCluster(directory) as cluster:
+    with HarnessCluster(directory, mode_of(case), has_small_segments=False) as cluster:
         cluster.start_all()
         scenarios.wait_linked(cluster)
         if attack.kind.startswith("stopped-"):
@@ -360,8 +363,8 @@ def _check_log(cluster: ProcessCluster, description: str) -> None:
     body = call("GET", f"{cluster.url(MASTER)}/logs").content
     if b"smuggled" in body:
         raise Violation(f"a smuggled request was executed: {description}")
-    for node in cluster.nodes:
-        cluster.stop(node)
+    wait_equal(cluster)
+    stop_all(cluster)
     verify(cluster)
 
 
@@ -384,7 +387,8 @@ HARNESSES = (
         unit="attacks",
         cases=len(SAMPLE) + len(TIMED),
         run=run,
-        sample=SAMPLE[:1],
+        quick=partial(run, 0),
+        minutes=2,
         needs=(Prerequisite("/proc", _lacks_proc),),
     ),
 )

@@ -6,14 +6,16 @@ NETWORK.
 from __future__ import annotations
 
 import time
+from functools import partial
 from pathlib import Path
 from random import Random
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
-from reliability.harness import Counts, Harness
-from reliability.recording import Clients, Recording
+from reliability.harness import Counts, Harness, Mode, mode_of
 from reliability.storm import SUSPECTED_S, UNHEALTHY_S, Storm
-from tests.support.cluster import MASTER, ProcessCluster
+from reliability.workload import Clients
+from tests.support.cluster import MASTER
 from tests.support.waiting import wait_until
 
 KILLS = 5
@@ -24,13 +26,14 @@ def run_storm(case: int, directory: Path) -> Counts:
     """Kill one or several nodes `KILLS` times, with pauses and clean stops in between.
 
     In a quarter of the cases a node hangs long enough to become UNHEALTHY, and in another quarter
-    long enough to become SUSPECTED. A third of the cases require a quorum.
+    long enough to become SUSPECTED. A third of the fixed masters require a quorum.
     """
     random = Random(f"kill-storms {case}")
-    options = QUORUM if case % 3 == 2 else ()
-    with ProcessCluster(directory, master_options=options) as cluster:
+    mode = mode_of(case)
+    options = QUORUM if mode is Mode.FIXED and case % 3 == 2 else ()
+    with HarnessCluster(directory, mode, options=options) as cluster:
         cluster.start_all()
-        with Recording(directory / "run.jsonl", cluster.urls) as recording:
+        with cluster.record() as recording:
             storm = Storm(cluster, recording, random)
             with Clients(recording, seed=case, clients=6, timeout_s=2.0) as clients:
                 wait_until(lambda: clients.acknowledged > 20, "appends are acknowledged")
@@ -96,7 +99,8 @@ def _wait_for_acks(storm: Storm, clients: Clients, count: int) -> None:
     def is_done() -> bool:
         storm.resume_due()
         up = storm.up()
-        return MASTER not in up or len(up) == 1 or clients.acknowledged >= target
+        has_master = storm.cluster.has_failover or MASTER in up
+        return not has_master or len(up) < 2 or clients.acknowledged >= target
 
     wait_until(is_done, f"{count} more acknowledgements", explain=storm.cluster.explain)
 
@@ -114,6 +118,7 @@ HARNESSES = (
         cases=1000 // KILLS,
         per_case=KILLS,
         run=run_storm,
-        sample=(0,),
+        quick=partial(run_storm, 0),
+        minutes=2.5,
     ),
 )

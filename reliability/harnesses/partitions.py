@@ -7,25 +7,28 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
-from itertools import count
+from functools import partial
+from itertools import count, permutations
 from pathlib import Path
 from random import Random
 
 import httpx2
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check, snapshot_disks
-from reliability.harness import Counts, Harness, Violation
-from reliability.recording import Clients, Recording, RecordingClient
-from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, call
+from reliability.harness import Counts, Harness, Mode, Violation, mode_of
+from reliability.recording import Recording, RecordingClient
+from reliability.workload import Clients
+from tests.support.cluster import Node, ProcessCluster, call
 from tests.support.network import Network, Proxy
+from tests.support.proxy_routing import route
 from tests.support.scenarios import LONG_S
 from tests.support.waiting import wait_until
 
 CASES = 250
-"""The number of full cases. Later ones are short, skip the timing checks and run in tests."""
 RECOVERY_TIMEOUT_S = 5.0
 DETECTION_MARGIN_S = 1.5
 """The margin for a busy machine that is added to the health thresholds (R11)."""
@@ -34,31 +37,26 @@ NO_MASTER_AFTER_S = 5.0 + DETECTION_MARGIN_S
 """The time after which a partitioned secondary must report that it has no master."""
 
 
-class ProxiedCluster(ProcessCluster):
-    """A cluster whose replication links and client connections all go through proxies."""
+class ProxiedCluster(HarnessCluster):
+    """A cluster whose connections between nodes, and from clients, all go through proxies."""
 
-    def __init__(self, directory: Path, network: Network, *, quorum: bool) -> None:
-        super().__init__(directory)
+    def __init__(self, directory: Path, mode: Mode, network: Network, *, quorum: bool) -> None:
+        super().__init__(directory, mode, options=("--quorum", "majority") if quorum else ())
         self.client_proxies = {name: network.proxy(node.port) for name, node in self.node.items()}
-        self.links = {name: network.proxy(self.node[name].port) for name in (S1, S2)}
-        secondary_options = [
-            state for link in self.links.values() for state in ("--secondary", link.url)
-        ]
-        self.master.options = (*secondary_options, *(["--quorum", "majority"] if quorum else []))
+        self.peer_proxies = route(self, network)
 
     def url(self, node: str) -> str:
         return self.client_proxies[node].url
 
-
-def health_of(cluster: ProcessCluster) -> dict[str, str]:
-    """Return the master's view of each secondary's health, bypassing the proxies."""
-    each = json.loads(call("GET", f"{cluster.master.url}/health").content)["secondaries"]
-    return {name: one["health"] for name, one in zip((S1, S2), each, strict=True)}
+    def dial(self, source: str, target: str) -> Proxy:
+        """Return the proxy of the connections that `source` opens to `target`."""
+        port = self.node[target].port
+        return next(proxy for proxy in self.peer_proxies[source] if proxy.target == port)
 
 
 @dataclass(frozen=True, slots=True)
 class CaseContext:
-    """The cluster and the random choices of one case."""
+    """The cluster and the random choices of one case, with the roles from before the fault."""
 
     cluster: ProxiedCluster
     recording: Recording
@@ -66,14 +64,20 @@ class CaseContext:
     hold_s: float
     is_brief: bool
     has_quorum: bool
+    master: str
+    secondaries: Sequence[str]
 
-    @property
-    def links(self) -> list[Proxy]:
-        return list(self.cluster.links.values())
+    def some_secondaries(self) -> Sequence[str]:
+        """Return one secondary, the other one, or both."""
+        return self.random.choice([self.secondaries, self.secondaries[:1], self.secondaries[1:]])
+
+    def links(self, *secondaries: str) -> list[Proxy]:
+        """Return the proxies between the master and these secondaries, in both directions."""
+        pairs = [pair for node in secondaries for pair in permutations((self.master, node))]
+        return [self.cluster.dial(*pair) for pair in pairs]
 
     def some_links(self) -> list[Proxy]:
-        """Return one link, the other one, or both."""
-        return self.random.choice([self.links, self.links[:1], self.links[1:]])
+        return self.links(*self.some_secondaries())
 
     def hold(self, part: float = 1.0) -> None:
         time.sleep(self.hold_s * part)
@@ -83,14 +87,29 @@ Fault = Callable[[CaseContext], None]
 
 
 def isolate_master(context: CaseContext) -> None:
-    """Partition the master from all secondaries. With a quorum, it must refuse appends."""
-    for link in context.links:
+    """Partition the master from all secondaries.
+
+    With failover, they must accept appends without it. With a quorum, it must refuse appends.
+    """
+    for link in context.links(*context.secondaries):
         link.hold()
     if context.has_quorum:
         _check_no_quorum_refusal(context)
+    if context.cluster.has_failover:
+        _wait_for_a_successor(context)
     context.hold()
-    for node in (S1, S2):
+    for node in (context.master,) if context.cluster.has_failover else context.secondaries:
         _check_read(context, node, expects_no_master=context.hold_s > NO_MASTER_AFTER_S)
+
+
+def _wait_for_a_successor(context: CaseContext) -> None:
+    url, numbers = context.cluster.url(context.secondaries[0]), count()
+    with closing(RecordingClient(context.recording, 94, timeout_s=LONG_S)) as client:
+        wait_until(
+            lambda: client.append([f"elected? {next(numbers)}"], w=2, node=url).outcome == "ok",
+            "the majority accepts appends",
+            explain=context.cluster.explain,
+        )
 
 
 def _check_no_quorum_refusal(context: CaseContext) -> None:
@@ -111,7 +130,7 @@ def _check_no_quorum_refusal(context: CaseContext) -> None:
 
 
 def _check_read(context: CaseContext, node: str, *, expects_no_master: bool) -> None:
-    """Check that a secondary answers reads even when it is partitioned (P4, R7)."""
+    """Check that a node answers reads even when it is partitioned (P4, R7)."""
     client = RecordingClient(context.recording, 90, timeout_s=LONG_S)
     read = client.read(context.cluster.url(node))
     client.close()
@@ -124,59 +143,62 @@ def _check_read(context: CaseContext, node: str, *, expects_no_master: bool) -> 
 
 
 def isolate_master_and_block_clients(context: CaseContext) -> None:
-    for proxy in (*context.links, context.cluster.client_proxies[MASTER]):
+    client_proxy = context.cluster.client_proxies[context.master]
+    for proxy in (*context.links(*context.secondaries), client_proxy):
         proxy.hold()
     context.hold()
 
 
 def isolate_secondary(context: CaseContext) -> None:
-    node = context.random.choice([S1, S2])
-    context.cluster.links[node].hold()
+    node = context.random.choice(context.secondaries)
+    for link in context.cluster.peer_proxies[node]:
+        link.hold()
     context.hold()
     _check_read(context, node, expects_no_master=context.hold_s > NO_MASTER_AFTER_S)
 
 
 def isolate_secondary_and_block_clients(context: CaseContext) -> None:
     """Partition one secondary from the other nodes and the clients."""
-    node = context.random.choice([S1, S2])
-    context.cluster.links[node].hold()
+    node = context.random.choice(context.secondaries)
+    for link in context.cluster.peer_proxies[node]:
+        link.hold()
     context.cluster.client_proxies[node].hold()
     context.hold()
 
 
 def block_from_master(context: CaseContext) -> None:
     """Block traffic from the master, but not traffic to it."""
-    for link in context.some_links():
-        link.hold(back=False)
+    for node in context.some_secondaries():
+        context.cluster.dial(context.master, node).hold(back=False)
+        context.cluster.dial(node, context.master).hold(onward=False)
     context.hold()
 
 
 def block_to_master(context: CaseContext) -> None:
     """Block traffic to the master, but not traffic from it."""
-    for link in context.some_links():
-        link.hold(onward=False)
+    for node in context.some_secondaries():
+        context.cluster.dial(context.master, node).hold(onward=False)
+        context.cluster.dial(node, context.master).hold(back=False)
     context.hold()
 
 
 def black_hole(context: CaseContext) -> None:
     """Drop bytes without a reset (R11). Appends with a lower write concern must continue."""
-    node = context.random.choice([S1, S2])
-    if context.is_brief:
-        context.cluster.links[node].lose()
-        context.hold()
-        return
+    node = context.random.choice(context.secondaries)
     client = RecordingClient(context.recording, 91, timeout_s=LONG_S)
-    context.cluster.links[node].lose()
+    url = context.cluster.url(context.master)
+    for link in context.cluster.peer_proxies[node]:
+        link.lose()
     started_at, numbers = time.monotonic(), count()
     for state, after_s in (("SUSPECTED", 2.0), ("UNHEALTHY", 5.0)):
-        while health_of(context.cluster)[node] != state:
+        while context.cluster.secondary_reports(context.master)[node]["health"] != state:
             late_s = time.monotonic() - started_at - after_s
             if late_s > DETECTION_MARGIN_S:
                 raise Violation(f"R11: {node} is not {state} {late_s:.1f} s after the threshold")
-            append = client.append([f"{node} is not needed {next(numbers)}"], w=2)
+            append = client.append([f"{node} is not needed {next(numbers)}"], w=2, node=url)
             if append.outcome != "ok":
                 raise Violation(f"P8: {append.outcome} at w=2 while {node} is in a black hole")
-    pending = client.append([f"{node} is needed"], w=3, timeout=0.2)
+    pending = client.append([f"{node} is needed"], w=3, timeout=0.2, node=url)
     if pending.outcome != "pending":
         raise Violation(f"P3: {pending.outcome} at w=3 while {node} is in a black hole")
     client.close()
@@ -205,15 +227,19 @@ def flapping(context: CaseContext) -> None:
 
 
 def resets(context: CaseContext) -> None:
-    everywhere = [*context.links, *context.cluster.client_proxies.values()]
+    everywhere = [*context.links(*context.secondaries), *context.cluster.client_proxies.values()]
     _repeat(context, 0.5, lambda: context.random.choice(everywhere).cut())
 
 
 def corruption(context: CaseContext) -> None:
-    """Flip single bits in frames, hellos and handshakes, in both directions."""
+    """Flip single bits in frames, hellos and handshakes, in both directions.
+
+    Only the replication protocol has checksums. With failover, the same proxies could also carry
+    forwarded requests, so this fault needs a fixed master.
+    """
 
     def corrupt() -> None:
-        link = context.random.choice(context.links)
+        link = context.cluster.dial(context.master, context.random.choice(context.secondaries))
         after, bit = int(10 ** context.random.uniform(0, 4.3)), context.random.randrange(8)
         direction = context.random.choice([link.onward, link.back])
         if context.random.random() < 0.5:
@@ -229,12 +255,13 @@ def corruption(context: CaseContext) -> None:
 
 def half_open(context: CaseContext) -> None:
     """Kill and restart a secondary while the master's connection to it stays open."""
-    node = context.random.choice([S1, S2])
+    node = context.random.choice(context.secondaries)
 
     def hide_close(proxy: Proxy) -> None:
         proxy.onward.hides_closes = proxy.back.hides_closes = True
 
-    context.cluster.links[node].change(hide_close)
+    for link in context.links(node):
+        link.change(hide_close)
     context.cluster.kill(node)
     context.cluster.start(node)
     context.hold()
@@ -285,30 +312,40 @@ FAULTS: tuple[Fault, ...] = (
     low_bandwidth,
     high_latency,
 )
-BRIEF: tuple[Fault, ...] = (corruption, isolate_secondary_and_block_clients)
 
 
-def run_partition(case: int, directory: Path) -> Counts:
-    """Inject a network fault into three nodes under load, heal it, and check the history."""
+def partition_mode_of(case: int) -> Mode:
+    return Mode.FIXED if FAULTS[case % len(FAULTS)] is corruption else mode_of(case)
+
+
+def run_partition(case: int, directory: Path, *, is_brief: bool = False) -> Counts:
+    """Inject a network fault into three nodes under load, heal it, and check the history.
+
+    Args:
+        is_brief: Whether the fault is short, and the time to recover is not checked.
+    """
     random = Random(f"partitions {case}")
-    is_brief = case >= CASES
-    fault = BRIEF[case - CASES] if is_brief else FAULTS[case % len(FAULTS)]
+    mode = partition_mode_of(case)
+    fault = FAULTS[case % len(FAULTS)]
     hold_s = 0.7 if is_brief else random.uniform(1, 10)
-    has_quorum = not is_brief and random.random() < 0.35
+    has_quorum = mode is Mode.FIXED and random.random() < 0.35
     with ExitStack() as stack:
         network = stack.enter_context(Network())
-        cluster = stack.enter_context(ProxiedCluster(directory, network, quorum=has_quorum))
+        cluster = stack.enter_context(ProxiedCluster(directory, mode, network, quorum=has_quorum))
         cluster.start_all()
-        recording = stack.enter_context(Recording(directory / "run.jsonl", cluster.urls))
-        context = CaseContext(cluster, recording, random, hold_s, is_brief, has_quorum)
+        recording = stack.enter_context(cluster.record())
         with Clients(
             recording, seed=case, clients=6, timeouts=(None, 0.3), pause_s=0.01, timeout_s=3.0
         ) as clients:
             wait_until(lambda: clients.acknowledged > 30, "appends are acknowledged")
+            master, *secondaries = cluster.by_role()
+            context = CaseContext(
+                cluster, recording, random, hold_s, is_brief, has_quorum, master, secondaries
+            )
             recording.fault(fault.__name__)
             fault(context)
             snapshot_disks(cluster, recording, "before it heals")
-            healed_s = _heal(context, fault.__name__)
+            healed_s = _heal(context, network, fault.__name__)
         bits = sum(proxy.onward.corrupted + proxy.back.corrupted for proxy in network.proxies)
         checked_counts = converge_and_check(cluster, recording)
     return {
@@ -321,9 +358,9 @@ def run_partition(case: int, directory: Path) -> Counts:
     }
 
 
-def _heal(context: CaseContext, name: str) -> float:
+def _heal(context: CaseContext, network: Network, name: str) -> float:
     """End the fault, and return the number of seconds until the cluster recovered."""
-    for proxy in (*context.links, *context.cluster.client_proxies.values()):
+    for proxy in network.proxies:
         proxy.pass_all()
     took_s = wait_recovered(context.cluster, context.recording)
     if took_s > RECOVERY_TIMEOUT_S and not context.is_brief:
@@ -366,8 +403,10 @@ HARNESSES = (
             "each connection goes through a proxy that stalls, drops, corrupts, delays and resets"
         ),
         unit="partitions",
-        cases=CASES + len(BRIEF),
+        cases=CASES,
         run=run_partition,
-        sample=(CASES,),
+        quick=partial(run_partition, 0, is_brief=True),
+        mode_of=partition_mode_of,
+        minutes=3.5,
     ),
 )

@@ -10,16 +10,19 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from random import Random
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
 from reliability.disks import read_disk
-from reliability.harness import Counts, Harness, Violation
+from reliability.harness import Counts, Harness, Violation, mode_of
 from reliability.history_check import assert_guarantees_hold
-from reliability.recording import Clients, Recording, RecordingClient
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
+from reliability.recording import Recording, RecordingClient
+from reliability.workload import Clients
+from tests.support.cluster import MASTER, S1, S2, wait_live
 from tests.support.patched import patch
 from tests.support.power import CacheLoss, PowerDisk, freeze, power_disks
 from tests.support.prerequisites import LOOP_MOUNTS
@@ -38,6 +41,7 @@ class Plan:
     """One power cut.
 
     Attributes:
+        victims: The nodes by their roles just before the cut, so `MASTER` is the current master.
         kind: Whether only the host or also the drive loses its cache.
         after: The number of appends that are acknowledged before the cut.
         delay_s: The additional delay before the cut.
@@ -53,7 +57,7 @@ class Plan:
 
     @property
     def affects_all(self) -> bool:
-        return self.victims == NODES
+        return len(self.victims) == len(NODES)
 
 
 def draw_plans(random: Random) -> list[Plan]:
@@ -106,7 +110,7 @@ class PoweredCluster:
     def __init__(
         self,
         case: int,
-        cluster: ProcessCluster,
+        cluster: HarnessCluster,
         disks: Mapping[str, PowerDisk],
         recording: Recording,
     ) -> None:
@@ -123,6 +127,8 @@ class PoweredCluster:
         Args:
             check: A check that runs before the victims restart.
         """
+        nodes = dict(zip(NODES, self.cluster.by_role(), strict=True))
+        plan = replace(plan, victims=tuple(nodes[role] for role in plan.victims))
         before = self.recording.counts.get("append ok", 0)
         clients = Clients(
             self.recording,
@@ -147,7 +153,7 @@ class PoweredCluster:
             for node in plan.victims:
                 self._disks[node].restore()
             for node in plan.victims:
-                contents = read_disk(self.cluster.node[node].data)
+                contents = read_disk(self.cluster.node[node].data, self.recording.trims.archive)
                 self.recording.disk(f"cut {number + 1}", self.cluster.url(node), contents.messages)
                 self.counts["torn tails"] += not contents.is_intact
             check()
@@ -204,12 +210,11 @@ class PoweredCluster:
 
 @contextmanager
 def cluster_with_power(case: int, directory: Path, *patches: str) -> Iterator[PoweredCluster]:
-    """Start a cluster. Half of the cases use small segments, and a quarter avoid tmpfs."""
-    patches += ("small_segments",) if case % 2 else ()
+    """Start a cluster. Two thirds of the cases use small segments, and a quarter avoid tmpfs."""
     with (
         power_disks(directory, NODES, in_memory=case % 4 < 3) as disks,
-        ProcessCluster(directory) as cluster,
-        Recording(directory / "run.jsonl", cluster.urls) as recording,
+        HarnessCluster(directory, mode_of(case), has_small_segments=case % 3 != 2) as cluster,
+        cluster.record() as recording,
     ):
         for node in cluster.node.values():
             patch(node, *patches)
@@ -231,7 +236,8 @@ HARNESSES = (
         cases=100,
         per_case=CUTS,
         run=run_cuts,
-        sample=(),  # the sample of the next harness covers the same code
+        quick=partial(run_cuts, 0),
+        minutes=3.5,
         needs=(LOOP_MOUNTS,),
     ),
     Harness(
@@ -242,7 +248,8 @@ HARNESSES = (
         unit="builds",
         cases=20,
         run=run_cuts_without_fsync,
-        sample=(0,),
+        quick=partial(run_cuts_without_fsync, 0),
+        minutes=0.5,
         needs=(LOOP_MOUNTS,),
     ),
 )

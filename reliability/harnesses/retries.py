@@ -12,13 +12,15 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check, wait_equal
-from reliability.harness import Counts, Harness, Violation
+from reliability.harness import Counts, Harness, Violation, mode_of
 from reliability.pending_appends import PendingAppend
-from reliability.recording import Clients, Recording, RecordingClient, summarize
+from reliability.recording import RecordingClient, summarize
 from reliability.storm import Storm
+from reliability.workload import Clients
 from replog.history.records import AppendRecord
-from tests.support.cluster import MASTER, ProcessCluster, call, wait_live
+from tests.support.cluster import call, wait_live
 from tests.support.waiting import DEADLINE_S, wait_until
 
 RETRIES = 50
@@ -34,6 +36,8 @@ LIMITS = (
     *("--message-bytes-max", str(64 * 1024)),
 )
 STATUSES = {200, 202, 503}
+FAILOVER_STATUSES = {500, 502}
+"""`Recording` accepts these only if they say that a change of master hid the outcome."""
 
 
 def run_retries(case: int, directory: Path) -> Counts:
@@ -44,9 +48,9 @@ def run_retries(case: int, directory: Path) -> Counts:
             or the master kept a waiter slot for a disconnected client.
     """
     random = Random(f"retries {case}")
-    with ProcessCluster(directory, master_options=LIMITS) as cluster:
+    with HarnessCluster(directory, mode_of(case), options=LIMITS) as cluster:
         cluster.start_all()
-        with Recording(directory / "run.jsonl", cluster.urls) as recording:
+        with cluster.record() as recording:
             storm = Storm(cluster, recording, random)
             client_loops = [partial(append_until_ok, case)] * 6
             with Clients(
@@ -58,7 +62,7 @@ def run_retries(case: int, directory: Path) -> Counts:
             ) as clients:
                 _inject_faults(storm, clients)
                 storm.heal()
-                for node in cluster.nodes[1:]:
+                for node in cluster.nodes if cluster.has_failover else cluster.nodes[1:]:
                     storm.delay(node, 0)
             check_no_stuck_waiters(storm)
             return {**storm.counts, **converge_and_check(cluster, recording)}
@@ -72,22 +76,24 @@ def _inject_faults(storm: Storm, clients: Clients) -> None:
     while counts.get("retries", 0) < RETRIES and clients.error is None:
         assert time.monotonic() < end, f"too few retries before the deadline\n{cluster.explain()}"
         kind = random.choice(("master", "secondary", "secondary", "delay", "delay", "stop", "all"))
+        master = storm.master
+        up = [node for node in storm.up() if node != master]
+        if master in storm.down:
+            storm.start(master)
         if kind == "delay":
-            up = [node for node in storm.up() if node != MASTER]
             if up:
                 node = random.choice(up)
                 wait_live(cluster, node)
                 storm.delay(node, random.choice((0, 0.05, 0.3, 1.0)))
         elif kind == "stop":
-            storm.stop(MASTER)
-            storm.start(MASTER)
+            storm.stop(master)
+            storm.start(master)
         elif kind == "secondary":
-            up = [node for node in storm.up() if node != MASTER]
-            storm.kill([random.choice(up)] if up else [MASTER])
+            storm.kill([random.choice(up)] if up else [master])
         else:
-            storm.kill([MASTER] if kind == "master" else storm.up())
+            storm.kill([master] if kind == "master" else storm.up())
         for node in sorted(storm.down):
-            if node == MASTER or random.random() < 0.5:
+            if node == master or random.random() < 0.5:
                 storm.start(node)
         time.sleep(random.uniform(0.05, 1.2))  # randomise the timing
 
@@ -108,6 +114,7 @@ def append_until_ok(
         padding = "." * HEAVY_BYTES if random.random() < 0.25 else ""
         messages = [f"{key}-{index}{padding}" for index in range(random.choice((1, 1, 3)))]
         count += 1
+        client.recording.trims.retain(client, after_id=client.recording.highest_id)
         first_id = None
         is_first = True
         is_done = False
@@ -160,9 +167,10 @@ def check_no_stuck_waiters(storm: Storm, *, within_s: float = DEADLINE_S) -> Non
     within `within_s`. The others must be answered when the delay ends.
     """
     cluster, recording = storm.cluster, storm.recording
+    statuses = STATUSES | FAILOVER_STATUSES if cluster.has_failover else STATUSES
     for status in range(100, 600):
         count = recording.counts.get(f"responses with status {status}", 0)
-        if count and status not in STATUSES:
+        if count and status not in statuses:
             raise Violation(f"{count} appends were answered with status {status}")
     late = recording.counts.get("response timeouts", 0)
     if late:
@@ -178,10 +186,12 @@ def _check_slots(storm: Storm, stack: ExitStack, within_s: float) -> None:
     client = stack.enter_context(
         closing(RecordingClient(recording, 0, timeout_s=RESPONSE_TIMEOUT_S))
     )
-    delayed = storm.random.choice(cluster.nodes[1:])
+    master, *secondaries = cluster.by_role()
+    recording.master = url = cluster.url(master)
+    delayed = storm.random.choice(secondaries)
     storm.delay(delayed, 3600)
     sent = _fill(storm, stack, SLOTS, "first", within_s=0)
-    refused = client.append(["one too many"], w=len(cluster.nodes), timeout=0.1)
+    refused = client.append(["one too many"], w=len(cluster.nodes), timeout=0.1, node=url)
     if refused.outcome != "refused":
         raise Violation(
             f"P10: all {SLOTS} slots are taken, but an append was not refused: {summarize(refused)}"
@@ -193,7 +203,7 @@ def _check_slots(storm: Storm, stack: ExitStack, within_s: float) -> None:
 
     def is_there_room() -> AppendRecord:  # each write concern has its own slots
         message = f"is there room? {next(attempts)}"
-        return client.append([message], w=len(cluster.nodes), timeout=0)
+        return client.append([message], w=len(cluster.nodes), timeout=0, node=url)
 
     wait_until(
         lambda: is_there_room().outcome == "pending",
@@ -242,7 +252,7 @@ def _fill(
                         f"{summarize(line)}"
                     )
                 sent[index] = send(index)
-        visible = call("GET", f"{cluster.url(MASTER)}/logs?last={2 * slots}").text
+        visible = call("GET", f"{storm.recording.master}/logs?last={2 * slots}").text
         return all(f"{name} {index}." in visible for index in range(slots))
 
     wait_until(are_stored, f"{slots} appends are stored and waiting", explain=cluster.explain)
@@ -262,6 +272,7 @@ HARNESSES = (
         cases=10_000 // RETRIES,
         per_case=RETRIES,
         run=run_retries,
-        sample=(),  # reliability/tests/test_planted.py looks for stuck waiters where some are
+        quick=partial(run_retries, 0),
+        minutes=2,
     ),
 )

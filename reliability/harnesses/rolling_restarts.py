@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-import json
 import threading
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from random import Random
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
 from reliability.disks import read_disk
-from reliability.harness import Counts, Harness, Violation
+from reliability.harness import Counts, Harness, Violation, mode_of
 from reliability.pending_appends import PendingAppend
-from reliability.recording import Clients, Recording, RecordingClient, summarize
+from reliability.recording import Recording, RecordingClient, summarize
 from reliability.storm import Storm
+from reliability.workload import Clients
 from replog import Client, ClientError
 from replog.history.records import AppendRecord
-from tests.support.cluster import MASTER, Cluster, ProcessCluster, call, wait_live
+from tests.support.cluster import Cluster, call, wait_live
 from tests.support.waiting import wait_until
 
 
@@ -30,9 +31,9 @@ def run_restart(case: int, directory: Path) -> Counts:
     during startup. Users of the package's client must see no errors.
     """
     random = Random(f"rolling-restarts {case}")
-    with ProcessCluster(directory) as cluster:
+    with HarnessCluster(directory, mode_of(case)) as cluster:
         cluster.start_all()
-        with Recording(directory / "run.jsonl", cluster.urls) as recording:
+        with cluster.record() as recording:
             storm = Storm(cluster, recording, random)
             with (
                 Clients(
@@ -44,7 +45,7 @@ def run_restart(case: int, directory: Path) -> Counts:
                 on_failure.callback(cluster.close)
                 for node in random.sample(cluster.nodes, len(cluster.nodes)):
                     _wait_for_acks(cluster, clients)
-                    if node == MASTER and case % 3 == 2:
+                    if case % 3 == 2 and node == cluster.by_role()[0]:
                         restart_with_a_waiting_append(storm)
                     elif case % 4 == 1:
                         storm.restart_twice(node)
@@ -70,10 +71,10 @@ def _wait_for_acks(cluster: Cluster, clients: Clients) -> None:
     )
 
 
-def _is_linked(cluster: Cluster) -> bool:
+def _is_linked(cluster: HarnessCluster) -> bool:
     """Return whether every secondary has verified its log and is receiving the stream."""
-    health = json.loads(call("GET", f"{cluster.url(MASTER)}/health").content)
-    return all(one["link"] == "streaming" for one in health["secondaries"])
+    reports = cluster.secondary_reports(cluster.by_role()[0])
+    return {report["link"] for report in reports.values()} == {"streaming"}
 
 
 def restart_with_a_waiting_append(storm: Storm) -> None:
@@ -83,24 +84,27 @@ def restart_with_a_waiting_append(storm: Storm) -> None:
         Violation: The append was not reported as pending (P3).
     """
     cluster, recording = storm.cluster, storm.recording
-    secondary = storm.random.choice(cluster.nodes[1:])
+    master, *secondaries = cluster.by_role()
+    secondary = storm.random.choice(secondaries)
     storm.stop(secondary)
+    recording.trims.retain(secondary, after_id=recording.highest_id)
     message = f"waits for {secondary} while the master stops"
-    sent = PendingAppend(recording, [message], w=len(cluster.nodes))
+    sent = PendingAppend(recording, [message], w=len(cluster.nodes), node=cluster.url(master))
     wait_until(
-        lambda: message in call("GET", f"{cluster.url(MASTER)}/logs?last=5000").text,
+        lambda: message in call("GET", f"{cluster.url(master)}/logs?last=5000").text,
         "the waiting append is stored",
         explain=cluster.explain,
     )
-    storm.stop(MASTER)
+    storm.stop(master)
     line = sent.wait()
+    recording.trims.release(secondary)
     if line.outcome != "pending":
         raise Violation(
             "P3: the master stopped cleanly, but a waiting append was not reported as pending: "
             f"{summarize(line)}"
         )
     storm.counts["responses from a stopping master"] += 1
-    for node in (MASTER, secondary):
+    for node in (master, secondary):
         storm.start(node)
 
 
@@ -108,6 +112,7 @@ def use_client_library(client: RecordingClient, random: Random, stopping: thread
     """Append and read back with `replog.Client`. Any client error is a violation."""
     recording = client.recording
     count = 0
+    recording.trims.retain(client)
     with Client(recording.nodes, retry_for=60) as library:
         while not stopping.is_set():
             message = f"package-{count}"
@@ -126,17 +131,18 @@ def use_client_library(client: RecordingClient, random: Random, stopping: thread
                 raise Violation(f"replog.Client raised {error!r} on {summarize(line)}") from error
             finally:
                 recording.write(line)
+            recording.trims.retain(client, after_id=stored.id - 1)
             count += 1
             recording.count("appends by the package's client")
             stopping.wait(0.005)
 
 
-def _check_unanswered(cluster: ProcessCluster, recording: Recording) -> None:
+def _check_unanswered(cluster: HarnessCluster, recording: Recording) -> None:
     """Raise Violation if a cleanly stopped node accepted an append without answering it.
 
     A request that races with the close of an idle connection was never read, and does not count.
     """
-    stored = set(read_disk(cluster.master.data).messages)
+    stored = set(read_disk(cluster.master.data, recording.trims.archive).messages)
     for line in recording.unanswered:
         if not stored.isdisjoint(line.messages):
             raise Violation(
@@ -157,6 +163,7 @@ HARNESSES = (
         unit="rolling restarts",
         cases=100,
         run=run_restart,
-        sample=(),  # reliability/tests/test_planted.py restarts nodes with a bug
+        quick=partial(run_restart, 2),
+        minutes=1,
     ),
 )

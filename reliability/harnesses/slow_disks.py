@@ -12,10 +12,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
-from reliability.harness import Counts, Harness, Violation
-from reliability.recording import Clients, Recording, RecordingClient
-from tests.support.cluster import MASTER, S1, Cluster, ProcessCluster, call
+from reliability.harness import Counts, Harness, Mode, Violation, mode_of
+from reliability.recording import RecordingClient
+from reliability.workload import Clients
+from tests.support.cluster import MASTER, S1, Cluster, call
 from tests.support.slow_disk import SlowDisk
 from tests.support.waiting import wait_until
 
@@ -31,16 +33,20 @@ def run_slow_secondary(case: int, directory: Path) -> Counts:
 
 
 def run_slow_master(case: int, directory: Path) -> Counts:
-    """Slow 1% of the master's fdatasyncs to 5 s. Reads and heartbeats must continue."""
-    return _run(case, directory, slow=MASTER, seconds=5.0, part=0.01)
+    """Slow 1% of the master's fdatasyncs to 5 s. Reads and heartbeats must continue.
+
+    An elected master steps down if a sync takes 3.2 s, so its syncs take only 2.5 s.
+    """
+    seconds = 2.5 if mode_of(case) is Mode.FAILOVER else 5.0
+    return _run(case, directory, slow=MASTER, seconds=seconds, part=0.01)
 
 
 def _run(case: int, directory: Path, *, slow: str, seconds: float, part: float) -> Counts:
     counts: Counter[str] = Counter()
-    with ProcessCluster(directory) as cluster:
+    with HarnessCluster(directory, mode_of(case)) as cluster:
         disk = SlowDisk(cluster.node[slow], directory / f"slow-{case}")
         cluster.start_all()
-        with Recording(directory / "run.jsonl", cluster.urls) as recording:
+        with cluster.record() as recording:
             probe = RecordingClient(recording, 0, timeout_s=60.0)
             append(probe, f"{case} begins", w=3)
             disk.set_sync_duration(seconds, part=part)
@@ -59,7 +65,7 @@ def _run(case: int, directory: Path, *, slow: str, seconds: float, part: float) 
 
 
 def _check_during_a_sync(
-    cluster: ProcessCluster, disk: SlowDisk, probe: RecordingClient, name: str, *, slow: str
+    cluster: HarnessCluster, disk: SlowDisk, probe: RecordingClient, name: str, *, slow: str
 ) -> None:
     """Send requests that must not wait for a sync, and check that it is still running."""
 
@@ -80,7 +86,7 @@ def _check_during_a_sync(
 
 
 def append(probe: RecordingClient, message: str, *, w: int) -> None:
-    appended = probe.append([message], w=w)
+    appended = probe.append([message], w=w, node=probe.recording.master)
     if appended.outcome != "ok":
         raise Violation(f"P8: {appended}")
 
@@ -99,6 +105,9 @@ def monitor_health(cluster: Cluster, counts: Counter[str]) -> Iterator[None]:
             if time.monotonic() - slept > 0.05 + STARVED_S:
                 starved_at = time.monotonic()
             reports = [call("GET", f"{cluster.url(node)}/health").json() for node in cluster.nodes]
+            if reports[0]["role"] != "master":
+                violations.append(f"a slow disk made the master step down\n{cluster.explain()}")
+                return
             health = {row["url"]: row["health"] for row in reports[0]["secondaries"]}
             health |= {
                 f"the master, at {one['node_id']}": one["master"]["health"] for one in reports[1:]
@@ -134,18 +143,21 @@ HARNESSES = (
         cases=20,
         per_case=SYNCS,
         run=run_slow_secondary,
-        sample=(),
+        quick=None,  # health depends on timeouts
+        minutes=0.5,
     ),
     Harness(
         name="slow-master",
         row=13,
         guarantee="a slow disk on the master delays no read or heartbeat",
-        method="one fdatasync of the master in a hundred takes 5 s; reads finish during one, "
+        method="one fdatasync of the master in a hundred takes 5 s, or 2.5 s with failover; "
+        " reads finish during one, "
         "and all nodes stay healthy",
         unit="slow syncs",
         cases=20,
         per_case=SYNCS,
         run=run_slow_master,
-        sample=(),
+        quick=None,
+        minutes=0.5,
     ),
 )

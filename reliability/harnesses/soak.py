@@ -1,4 +1,4 @@
-"""Row 17: memory, descriptors and threads stay flat over hours of half load and faults."""
+"""Row 16: memory, descriptors and threads stay flat over hours of half load and faults."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
-from reliability.harness import Counts, Harness
-from reliability.recording import ClientLoop, Clients, Recording, RecordingClient
+from reliability.features.topics import BUSY_TOPICS
+from reliability.harness import Counts, Harness, mode_of
+from reliability.recording import RecordingClient
 from reliability.resource_usage import Usage, UsageSampler, assert_no_growth, first_and_last_median
 from reliability.storm import Storm
-from tests.support.cluster import MASTER, ProcessCluster
+from reliability.workload import ClientLoop, Clients
 from tests.support.prerequisites import PROC
 from tests.support.waiting import wait_until
 
@@ -58,6 +60,11 @@ def run_soak(case: int, directory: Path) -> Counts:
     }
 
 
+def run_briefly(directory: Path) -> Counts:
+    """Soak for one fault, which is too short to judge the resource usage."""
+    return soak(12, directory, seconds=1.5, fault_every_s=1).counts
+
+
 def soak(
     case: int, directory: Path, *, seconds: float, fault_every_s: float, warm_bytes: int = 0
 ) -> SoakResult:
@@ -67,12 +74,15 @@ def soak(
         warm_bytes: The log size at which timing starts. Clients run at full load until then.
     """
     random = Random(f"soak {case}")
-    with ProcessCluster(directory, master_options=OPTIONS) as cluster:
+    with HarnessCluster(
+        directory, mode_of(case), options=OPTIONS, has_small_segments=False
+    ) as cluster:
         cluster.start_all()
         spared = cluster.nodes[case % len(cluster.nodes)]
-        with Recording(directory / "run.jsonl", cluster.urls) as recording:
+        with cluster.record() as recording:
             storm = Storm(cluster, recording, random)
             is_warm = threading.Event()
+            recording.trims.retain(is_warm)
             client_loops: list[ClientLoop] = [partial(work_half_the_time, case, is_warm)] * CLIENTS
             with (
                 Clients(
@@ -82,6 +92,7 @@ def soak(
             ):
                 _wait_for_bytes(cluster, clients, warm_bytes)
                 is_warm.set()
+                recording.trims.release(is_warm)
                 watch.begin()
                 end = time.monotonic() + seconds
                 while (due := time.monotonic() + fault_every_s) < end:
@@ -108,7 +119,7 @@ def _inject_fault(storm: Storm, spared: str) -> None:
     if kind == "pause":
         storm.pause(random.choice(cluster.nodes), for_s=duration_s)
     elif kind == "delay":
-        node = random.choice([node for node in cluster.nodes if node != MASTER])
+        node = random.choice([node for node in cluster.nodes if node != storm.master])
         storm.delay(node, random.choice((0.05, 0.5)))
     elif kind == "stop" and duration_s < 1:
         storm.restart_twice(node)
@@ -122,11 +133,11 @@ def _inject_fault(storm: Storm, spared: str) -> None:
         storm.delay(node, 0)
 
 
-def _log_bytes(cluster: ProcessCluster) -> int:
+def _log_bytes(cluster: HarnessCluster) -> int:
     return sum(path.stat().st_size for path in cluster.master.segment_files())
 
 
-def _wait_for_bytes(cluster: ProcessCluster, clients: Clients, count: int) -> None:
+def _wait_for_bytes(cluster: HarnessCluster, clients: Clients, count: int) -> None:
     wait_until(
         lambda: _log_bytes(cluster) >= count or clients.error is not None,
         f"the log has {count} bytes",
@@ -163,11 +174,15 @@ def work_half_the_time(
         kind = random.choices(("one", "many", "keyed", "gives up", "reads"), (5, 2, 1, 0.2, 2))[0]
         w = random.choice((1, 1, 2, 3))
         if kind == "reads":
-            first = max(1, next_id - random.randrange(100))
+            first = max(client.recording.trims.requested_id, next_id - random.randrange(100))
             read = client.read(random.choice(client.recording.nodes), first=first, limit=500)
-            next_id = first + len(read.messages or ())
+            next_id = read.first + len(read.messages or ())
         elif kind == "many":
-            client.append([f"{name}-{index}{PADDING}" for index in range(20)], w=w)
+            client.append(
+                [f"{name}-{index}{PADDING}" for index in range(20)],
+                w=w,
+                topic=random.choice(BUSY_TOPICS),
+            )
         else:
             client.append(
                 [name],
@@ -197,14 +212,15 @@ def subscribe(client: RecordingClient, random: Random, stopping: threading.Event
 HARNESSES = (
     Harness(
         name="soak",
-        row=17,
+        row=16,
         guarantee="P10: memory, descriptors and threads stay flat, and P1-P9 hold",
         method="clients run at half load, and a random fault occurs each minute",
         unit="minutes",
         cases=36,
         per_case=MINUTES,
         run=run_soak,
-        sample=(),  # reliability/tests/test_soak.py runs some seconds
+        quick=run_briefly,
+        minutes=MINUTES,
         needs=(PROC,),
         is_parallel=True,
     ),

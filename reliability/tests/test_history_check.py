@@ -8,7 +8,7 @@ import pytest
 
 from reliability.harness import Violation
 from reliability.history_check import FINDINGS_MAX, assert_guarantees_hold, assert_no_defects
-from reliability.recording import Recording, record_response
+from reliability.recording import Recording, Response, record_response
 from replog.history.records import AppendRecord
 from tests.history.builder import HistoryBuilder
 
@@ -50,9 +50,25 @@ def test_undocumented_error_response_is_a_defect(
     status: int, is_defect: bool, tmp_path: Path
 ) -> None:
     with Recording(tmp_path / "run.jsonl", ["http://m:8000"]) as recording:
-        record_response(recording, AppendRecord(1, 0.0, "unknown", ["a"], 1), status, b"{}", {})
+        append = AppendRecord(1, 0.0, "unknown", ["a"], 1)
+        record_response(recording, "http://m:8000", append, Response(status, b"{}", {}))
     assert bool(recording.defects) == is_defect
     assert_no_defects(recording, ["http://m:8000"])
     if is_defect:
         with pytest.raises(Violation, match=f"http://m:8000 answered {status} to the append"):
             assert_no_defects(recording, ["http://s1:8001"])
+
+
+@pytest.mark.parametrize("has_failover", [False, True])
+@pytest.mark.parametrize(("status", "kind"), [(500, "outcome-unknown"), (502, "no-answer")])
+def test_unknown_outcome_is_a_defect_only_with_a_fixed_master(
+    status: int, kind: str, has_failover: bool, tmp_path: Path
+) -> None:
+    append = AppendRecord(1, 0.0, "refused", ["a"], 1)
+    response = Response(status, f'{{"type":"/problems/{kind}"}}'.encode(), {})
+    with Recording(
+        tmp_path / "run.jsonl", ["http://m:8000"], has_failover=has_failover
+    ) as recording:
+        record_response(recording, "http://m:8000", append, response)
+    assert append.outcome == "unknown"
+    assert bool(recording.defects) != has_failover

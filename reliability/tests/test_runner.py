@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import dataclasses
+import subprocess
 from collections.abc import Mapping
+from math import inf
 from pathlib import Path
 
 import pytest
 
 from reliability import runner
 from reliability.__main__ import DOCUMENT, parse
-from reliability.harness import Harness, Violation
-from reliability.journal import Journal
+from reliability.harness import NOT_REACHED, Harness, Mode, Violation
+from reliability.journal import Journal, Result, current_commit
 from reliability.registry import HARNESSES
-from reliability.report import BEGIN, END, update_document
-from reliability.runner import remaining_cases, run_case
-from tests.support.prerequisites import LOOP_MOUNTS, NAMESPACES
-from tests.support.skips import require
+from reliability.report import update_document
+from reliability.runner import run_case
+from reliability.schedule import allowance_s, case_order, due_cases
 
 
 def an_odd_case_fails(case: int, directory: Path) -> Mapping[str, int]:
@@ -32,9 +33,10 @@ FAKE = Harness(
     guarantee="all are even",
     method="they are counted",
     unit="numbers",
-    cases=4,
+    cases=5,
+    per_case=10,
     run=an_odd_case_fails,
-    sample=(),
+    quick=None,
 )
 
 
@@ -42,16 +44,16 @@ FAKE = Harness(
 def journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Journal:
     monkeypatch.setattr(runner, "HARNESS_BY_NAME", {FAKE.name: FAKE})
     journal = Journal(FAKE, tmp_path / "results")
-    for case in remaining_cases(FAKE, journal):
+    for case in due_cases(FAKE, journal, allowed_s=inf):
         journal.add(run_case(FAKE.name, case, tmp_path))
     return journal
 
 
-def test_failed_case_keeps_its_files_and_is_run_again(journal: Journal, tmp_path: Path) -> None:
+def test_failed_case_keeps_its_files_and_stays_failed(journal: Journal, tmp_path: Path) -> None:
     again = Journal(FAKE, tmp_path / "results")
     assert again.results == journal.results
-    assert again.passed_cases == {0, 2}
-    assert remaining_cases(FAKE, again) == [1, 3]
+    assert again.failed_cases == [1, 3]
+    assert not list(due_cases(FAKE, again, allowed_s=inf))
     violation = again.results[3].violation
     assert violation is not None
     assert "P1: 3 is odd" in violation
@@ -77,25 +79,60 @@ def test_long_failure_message_keeps_its_start_and_end(
 
 def test_passed_cases_count_until_the_results_are_cleared(journal: Journal, tmp_path: Path) -> None:
     journal.clear()
-    assert remaining_cases(FAKE, journal) == [0, 1, 2, 3]
+    assert sorted(due_cases(FAKE, journal, allowed_s=inf)) == [0, 1, 2, 3, 4]
     assert Journal(FAKE, tmp_path / "results").results == {}
 
 
-def test_a_full_run_writes_its_results_to_the_document(journal: Journal) -> None:
-    written = update_document(f"before\n{BEGIN}\nold\n{END}\nafter\n", {FAKE: journal})
-    assert "| 1 | `fake` | all are even | 4 numbers | 2 |" in written.splitlines()
-    assert "old" not in written
-    assert written.startswith("before\n")
-    assert written.endswith("after\n")
-    assert journal.counts() == {"even": 2, "sum": 2}
+def test_document_gets_the_commit_and_the_units_that_ran_in_each_mode(journal: Journal) -> None:
+    written = update_document(DOCUMENT.read_text(), "abc123", {FAKE: journal})
+    assert "commit `abc123`" in written
+    rows = [line for line in written.splitlines() if line.startswith("| 1")]
+    assert rows == ["| 1 | `fake` | all are even | numbers | 22 | 10 | - | 2 |"]
+    assert update_document(written, "abc123", {FAKE: journal}) == written
 
 
-def test_a_partial_run_leaves_its_row_unchanged(journal: Journal) -> None:
-    written = update_document(f"{BEGIN}\n{END}", {FAKE: journal})
-    del journal.results[2]
-    assert update_document(written, {FAKE: journal}) == written
+def test_document_lists_harnesses_and_modes_that_did_not_run(journal: Journal) -> None:
+    journal.add(Result(case=4, counts={NOT_REACHED: 1}))
+    written = update_document(DOCUMENT.read_text(), "abc123", {FAKE: journal})
+    assert "- With a fixed master: `fake`." in written.partition("## Not tested")[2]
     journal.clear()
-    assert update_document(written, {FAKE: journal}) == written
+    written = update_document(written, "abc123", {FAKE: journal})
+    assert [line for line in written.splitlines() if "`fake`" in line] == ["- At all: `fake`."]
+
+
+def test_resumed_run_uses_only_the_rest_of_its_time(tmp_path: Path) -> None:
+    harness = dataclasses.replace(FAKE, cases=100)
+
+    def run(allowed_s: float) -> list[Mode]:
+        journal, modes = Journal(harness, tmp_path), []
+        for case in due_cases(harness, journal, allowed_s=allowed_s):
+            journal.add(Result(case=case, duration_s=10))
+            modes.append(harness.mode_of(case))
+        return modes
+
+    assert run(0) == [Mode.FAILOVER, Mode.FIXED]
+    assert run(20) == []
+    assert run(70) == [*[Mode.FAILOVER] * 4, Mode.FIXED]
+
+
+def test_time_is_divided_by_the_shares_of_the_remaining_harnesses() -> None:
+    assert allowance_s([FAKE, dataclasses.replace(FAKE, minutes=3)], left_s=100) == 25
+
+
+def test_only_unchanged_code_has_a_commit(tmp_path: Path) -> None:
+    def commit() -> str | None:
+        git = ["git", "-C", tmp_path, "-c", "user.name=a", "-c", "user.email=a@example.com"]
+        for command in (["init"], ["add", "."], ["commit", "-m", "a"]):
+            subprocess.run([*git, *command], check=True, capture_output=True)
+        return current_commit(tmp_path)
+
+    (tmp_path / "code.py").write_text("1")
+    first = commit()
+    (tmp_path / "page.md").write_text("results")
+    assert current_commit(tmp_path) == first
+    (tmp_path / "code.py").write_text("2")
+    assert current_commit(tmp_path) is None
+    assert len({first, commit(), None}) == 3
 
 
 @pytest.mark.parametrize(
@@ -103,6 +140,7 @@ def test_a_partial_run_leaves_its_row_unchanged(journal: Journal) -> None:
     [
         (["--case", "3"], "--case requires exactly one harness name"),
         (["rejoins", "--case", "300"], "rejoins has the cases 0 to 299"),
+        (["--minutes", "0"], "--minutes must be a positive number"),
         (["rejoin"], "unknown harness rejoin; choose from: histories, "),
     ],
 )
@@ -114,41 +152,6 @@ def test_invalid_arguments_are_reported(
     assert message in capsys.readouterr().err
 
 
-def test_the_document_has_a_row_for_each_harness_and_no_other(tmp_path: Path) -> None:
-    text = DOCUMENT.read_text()
-    nothing_run_here = {harness: Journal(harness, tmp_path) for harness in HARNESSES}
-    assert update_document(text, nothing_run_here) == text
-
-
-def sample() -> list[object]:
-    """Return the sample cases, grouping those that share loop devices or namespaces.
-
-    The groups run sequentially, because one case uses six loop devices and a container may have
-    eight.
-    """
-    groups = {LOOP_MOUNTS: "loop devices", NAMESPACES: "network"}
-    return [
-        pytest.param(
-            harness,
-            case,
-            id=f"{harness.name}-{case}",
-            marks=[
-                pytest.mark.xdist_group(groups[need]) for need in harness.needs if need in groups
-            ],
-        )
-        for harness in HARNESSES
-        for case in harness.sample
-    ]
-
-
-@pytest.mark.parametrize(("harness", "case"), sample())
-def test_the_sample_cases_of_each_harness_pass(harness: Harness, case: int, tmp_path: Path) -> None:
-    require(*harness.needs)
-    assert harness.run(case, tmp_path)
-
-
 @pytest.mark.parametrize("harness", HARNESSES, ids=lambda harness: harness.name)
-def test_each_harness_has_a_valid_row_and_valid_samples(harness: Harness) -> None:
-    assert 1 <= harness.row <= 17
-    assert harness.cases > 0
-    assert set(harness.sample) <= set(range(harness.cases))
+def test_run_without_a_limit_has_every_case_once(harness: Harness) -> None:
+    assert sorted(case_order(harness)) == list(range(harness.cases))

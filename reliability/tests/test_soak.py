@@ -8,29 +8,16 @@ from pathlib import Path
 import pytest
 
 from reliability.harness import Violation
-from reliability.harnesses.soak import soak
 from reliability.resource_usage import (
     MIB,
     Usage,
     UsageSampler,
     assert_no_growth,
-    first_and_last_median,
 )
 from tests.support.prerequisites import PROC, first_unmet_reason
 from tests.support.waiting import wait_until
 
 needs_proc = pytest.mark.skipif(first_unmet_reason((PROC,)) is not None, reason="needs /proc")
-
-
-@pytest.mark.processes
-@needs_proc
-def test_a_short_soak_run_passes(tmp_path: Path) -> None:
-    soaked = soak(14, tmp_path, seconds=1.5, fault_every_s=1)
-    assert soaked.spared == "secondary-2"
-    first, last = first_and_last_median(soaked.samples)
-    assert min(first.resident_bytes, last.resident_bytes) > MIB
-    assert soaked.counts["append ok"] > 0
-    assert soaked.counts["bytes of the log"] > 0
 
 
 @pytest.mark.parametrize(

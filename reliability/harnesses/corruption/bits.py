@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from random import Random
 from typing import Final
 
-from reliability.harness import Counts, Harness, Violation
+from reliability.harness import Counts, Harness, Mode, Violation, always
 from reliability.harnesses.corruption.read_paths import (
     check_reads,
     expect_damage,
@@ -231,7 +231,9 @@ HARNESSES = (
         cases=_CASES,
         per_case=PER_CASE,
         run=flip_bits,
-        sample=(0,),
+        quick=partial(flip_bits, 0),
+        mode_of=always(Mode.NO_CLUSTER),
+        minutes=0.5,
         is_parallel=True,
     ),
     Harness(
@@ -246,7 +248,9 @@ HARNESSES = (
         cases=_CASES,
         per_case=PER_CASE,
         run=truncate_segments,
-        sample=(),  # reliability/tests/test_planted.py runs some with a bug
+        quick=partial(truncate_segments, 0),
+        mode_of=always(Mode.NO_CLUSTER),
+        minutes=0.5,
         is_parallel=True,
     ),
 )

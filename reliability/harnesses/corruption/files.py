@@ -8,12 +8,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from itertools import permutations
 from pathlib import Path
 from random import Random
 from typing import Final
 
-from reliability.harness import Counts, Harness, Violation
+from reliability.harness import Counts, Harness, Mode, Violation, always
 from reliability.harnesses.corruption.bits import good_log
 from reliability.harnesses.corruption.read_paths import check_reads, expect_intact, repair
 from reliability.harnesses.corruption.sample_log import (
@@ -217,7 +218,9 @@ HARNESSES = (
         unit="cases",
         cases=len(PARTS) * len(ROLES),
         run=corrupt_files,
-        sample=(4,),
+        quick=partial(corrupt_files, 4),
+        mode_of=always(Mode.NO_CLUSTER),
+        minutes=0.5,
         is_parallel=True,
     ),
 )

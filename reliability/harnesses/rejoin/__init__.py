@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import closing
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
-from reliability.convergence import converge_and_check, wait_equal
-from reliability.harness import Counts, Harness, Violation
+from reliability.clusters import HarnessCluster
+from reliability.convergence import converge_and_check, read_until_repaired
+from reliability.harness import Counts, Harness, Mode, mode_of
 from reliability.harnesses.rejoin import latency, scenarios
 from reliability.harnesses.rejoin.fixture import RejoinFixture
 from reliability.harnesses.rejoin.scenarios import Scenario
-from reliability.recording import Recording, RecordingClient
-from tests.support.cluster import MASTER, S2, ProcessCluster
+from tests.support.cluster import MASTER, S2
 
 SCENARIOS: Final[Mapping[str, Scenario]] = MappingProxyType(
     {
@@ -33,8 +33,16 @@ SCENARIOS: Final[Mapping[str, Scenario]] = MappingProxyType(
     }
 )
 MILLION: Final = 1_000_000
-HOLES_MAX: Final = 10
-"""An upper bound on the number of gaps that a scenario creates."""
+FIXED_ONLY: Final = frozenset(
+    {"tail truncated", "tail adopted", "tail diverged", "stale backup", "hole"}
+)
+"""The scenarios that edit or restore the files of a log that has a fixed master."""
+TRIMMED: Final = frozenset({"missed 1,000", "wiped again", "killed"})
+"""The scenarios in which the log may be trimmed while the secondary catches up."""
+
+
+def rejoin_mode_of(case: int) -> Mode:
+    return Mode.FIXED if list(SCENARIOS)[case % len(SCENARIOS)] in FIXED_ONLY else mode_of(case)
 
 
 def rejoin(case: int, directory: Path) -> Counts:
@@ -57,34 +65,20 @@ def _run_scenario(
 ) -> Counts:
     [(name, scenario)] = scenario_by_name.items()
     with (
-        ProcessCluster(directory) as cluster,
-        Recording(directory / "run.jsonl", cluster.urls) as recording,
+        HarnessCluster(directory, Mode.FIXED if name in FIXED_ONLY else mode_of(case)) as cluster,
+        cluster.record() as recording,
     ):
         fixture = RejoinFixture(cluster, recording, case)
+        if name not in TRIMMED:
+            recording.trims.retain(fixture)
         if is_prefilled:
             scenarios.prefill(fixture)
         cluster.start_all()
         scenario(fixture)
         fixture.close()
         if is_prefilled:
-            _read_until_repaired(cluster, recording)
+            read_until_repaired(cluster, recording)
         return {name: 1, **fixture.counts, **converge_and_check(cluster, recording)}
-
-
-def _read_until_repaired(cluster: ProcessCluster, recording: Recording) -> None:
-    """Read from every node until a read completes.
-
-    A node does not know of a hole in a segment until it reads that segment. The read that reaches
-    the hole is aborted (R13), and is retried after the repair.
-    """
-    with closing(RecordingClient(recording, 0)) as client:
-        for node in cluster.nodes:
-            for _ in range(HOLES_MAX):
-                wait_equal(cluster)
-                if client.read(cluster.url(node)).outcome == "ok":
-                    break
-            else:
-                raise Violation(f"R13: {node} aborted {HOLES_MAX} reads\n{cluster.explain()}")
 
 
 HARNESSES = (
@@ -100,7 +94,9 @@ HARNESSES = (
         unit="rejoins",
         cases=300,
         run=rejoin,
-        sample=(0,),
+        quick=partial(rejoin, 0),
+        mode_of=rejoin_mode_of,
+        minutes=1.5,
     ),
     Harness(
         name="rejoin-far",
@@ -111,9 +107,10 @@ HARNESSES = (
             "with its log or with an empty disk"
         ),
         unit="rejoins",
-        cases=4,
+        cases=5,
         run=rejoin_far_behind,
-        sample=(),
+        quick=None,  # `rejoins` runs the same code
+        minutes=1,
     ),
     *latency.HARNESSES,
 )

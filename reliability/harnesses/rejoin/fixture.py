@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from reliability.clusters import HarnessCluster
 from reliability.harness import Violation
 from reliability.recording import Recording, RecordingClient
 from replog.core.types import EntryId, LogId
@@ -18,7 +19,7 @@ from replog.storage.files import PosixFilesystem
 from replog.storage.format import encode_message
 from replog.storage.log import Log
 from replog.storage.node_state import load_node_state
-from tests.support.cluster import MASTER, S2, ProcessCluster, call, wait_live
+from tests.support.cluster import MASTER, S1, S2, call, wait_live
 from tests.support.scenarios import is_ready, last_id
 from tests.support.waiting import wait_until
 
@@ -33,7 +34,7 @@ class RejoinFixture:
         counts: How often each event occurred.
     """
 
-    def __init__(self, cluster: ProcessCluster, recording: Recording, case: int) -> None:
+    def __init__(self, cluster: HarnessCluster, recording: Recording, case: int) -> None:
         self.cluster = cluster
         self.recording = recording
         self.random = Random(f"rejoin {case}")
@@ -47,7 +48,8 @@ class RejoinFixture:
         self._message_count += count
         messages = [f"s {number} {padding}" for number in range(first, self._message_count)]
         self._client.close()  # the master may have restarted since the last call
-        outcome = self._client.append(messages, w=w, timeout=timeout).outcome
+        url = self.cluster.url(self.master())
+        outcome = self._client.append(messages, w=w, timeout=timeout, node=url).outcome
         if timeout is None and outcome != "ok":
             raise Violation(f"an append at w={w} was {outcome}\n{self.cluster.explain()}")
         return outcome
@@ -59,6 +61,12 @@ class RejoinFixture:
             count -= batch_size
 
     # --- nodes --------------------------------------------------------------------------
+
+    def master(self) -> str:
+        """Return the master. With failover, move the leadership away from S2 if it has it."""
+        if self.cluster.by_role()[0] == S2:
+            self.cluster.transfer_leadership(S1)
+        return self.cluster.by_role()[0]
 
     def stop(self, node: str) -> None:
         wait_live(self.cluster, node)
@@ -92,8 +100,9 @@ class RejoinFixture:
 
     def wait_caught_up(self, *, within_s: float = 60.0) -> None:
         """Wait until S2 has verified its log and caught up with the master."""
-        wait_live(self.cluster, MASTER)
-        target = last_id(self.cluster, MASTER)
+        master = self.master()
+        wait_live(self.cluster, master)
+        target = last_id(self.cluster, master)
         wait_until(
             lambda: self.link_state(S2) == "streaming" and last_id(self.cluster, S2) >= target,
             "S2 has caught up",
@@ -103,9 +112,8 @@ class RejoinFixture:
 
     def link_state(self, node: str) -> str:
         """Return the state of the link to a secondary, as the master reports it."""
-        health = call("GET", f"{self.cluster.url(MASTER)}/health").json()
-        index = self.cluster.nodes.index(node) - 1
-        return str(health["secondaries"][index]["link"])
+        report = self.cluster.secondary_reports(self.master()).get(node)
+        return "down" if report is None else report["link"]
 
     def wait_link(self, node: str, state: str) -> None:
         wait_until(
@@ -116,7 +124,7 @@ class RejoinFixture:
 
     def holders(self, entry_id: int) -> set[str]:
         """Return the URLs of the nodes that count as holders of an entry now."""
-        response = call("GET", f"{self.cluster.url(MASTER)}/logs/{entry_id}/acks?w=1")
+        response = call("GET", f"{self.cluster.url(self.master())}/logs/{entry_id}/acks?w=1")
         return {str(ack["url"]) for ack in json.loads(response.content)["acks"]}
 
     # --- disks --------------------------------------------------------------------------

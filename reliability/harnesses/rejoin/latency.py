@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from reliability.harness import Counts, Harness, Violation
+from reliability.harness import Counts, Harness, Mode, Violation, always
 from reliability.harnesses.rejoin.fixture import PADDING
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.scenarios import append as append_one
@@ -207,6 +207,8 @@ HARNESSES = (
         unit="comparisons",
         cases=5,
         run=compare,
-        sample=(),  # timing is checked only in full runs
+        quick=None,  # it only measures times
+        mode_of=always(Mode.FIXED),
+        minutes=1,
     ),
 )

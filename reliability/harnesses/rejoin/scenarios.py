@@ -9,7 +9,7 @@ from collections.abc import Callable
 from reliability.harness import Violation
 from reliability.harnesses.corruption.sample_log import cluster_directory
 from reliability.harnesses.rejoin.fixture import PADDING, RejoinFixture
-from reliability.recording import Clients
+from reliability.workload import Clients
 from replog.core.types import EntryId
 from replog.history.records import AppendRecord
 from replog.node.status import Role
@@ -120,7 +120,7 @@ def stale_backup(fixture: RejoinFixture) -> None:
     if not is_live:
         fixture.start_and_wait(S2)
     fixture.append(fixture.random.randint(1, 2000), w=3)
-    entry_id = last_id(fixture.cluster, MASTER)
+    entry_id = last_id(fixture.cluster, fixture.master())
     fixture.stop(S2)
     fixture.restore(S2, backup)
     fixture.start(S2, delay_s=600)
@@ -164,7 +164,7 @@ def killed_while_catching_up(victim: str) -> Scenario:
         if fixture.random.random() < 0.3:
             fixture.wipe(S2)
         fixture.append_many(MISSED_ENTRIES, w=2, padding=PADDING)
-        end = last_id(fixture.cluster, MASTER)
+        end = last_id(fixture.cluster, fixture.master())
         fixture.start(S2)
         for _ in range(fixture.random.randint(1, 4)):
             wait_until(
@@ -173,9 +173,10 @@ def killed_while_catching_up(victim: str) -> Scenario:
                 explain=fixture.cluster.explain,
             )
             time.sleep(fixture.random.uniform(0, 0.5))  # randomise the timing
-            fixture.kill(victim)
+            node = fixture.master() if victim == MASTER else victim
+            fixture.kill(node)
             fixture.counts["killed during catch-up"] += _is_behind(fixture, end)
-            fixture.start(victim)
+            fixture.start(node)
         with _load(fixture):
             fixture.wait_caught_up()
 
@@ -190,7 +191,7 @@ def _is_behind(fixture: RejoinFixture, end: int) -> bool:
 def wiped(fixture: RejoinFixture) -> None:
     """A wiped disk is a new node, so its earlier acknowledgements no longer count (R2, R6)."""
     fixture.append(fixture.random.randint(1, 50), w=3)
-    entry_id = last_id(fixture.cluster, MASTER)
+    entry_id = last_id(fixture.cluster, fixture.master())
     url = fixture.cluster.url(S2)
     if url not in fixture.holders(entry_id):
         raise Violation(f"R10: entry {entry_id} was acknowledged by all, but not by S2")

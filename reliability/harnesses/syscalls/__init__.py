@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from reliability.harness import Harness
+from functools import partial
+
+from reliability.harness import Harness, Mode, always
 from reliability.harnesses.syscalls import crash_points, loop_device, response_order, short_writes
 from reliability.harnesses.syscalls.call_plan import (
     FAILING,
     KILLING,
     case_of,
+    failing_mode_of,
+    killing_mode_of,
     run_failing,
     run_killing,
 )
@@ -21,12 +25,18 @@ HARNESSES = (
         guarantee="a failed write or sync is never acknowledged",
         method=(
             "strace fails each sync, write, rename, removal and truncation of a master "
-            "or a secondary in turn, from eight initial states"
+            "or a secondary in turn, from eight initial states, or five with failover"
         ),
         unit="calls",
         cases=sum(series.calls_max for series in FAILING),
         run=run_failing,
-        sample=(case_of(FAILING, "a new secondary", "writer", "fdatasync", 8),),
+        quick=partial(
+            run_failing,
+            case_of(FAILING, "an elected voter", "writer", "fdatasync", 8),
+            is_timed=False,
+        ),
+        mode_of=failing_mode_of,
+        minutes=2.5,
         needs=(STRACE,),
     ),
     Harness(
@@ -41,7 +51,8 @@ HARNESSES = (
         cases=short_writes.CASES,
         per_case=short_writes.LENGTHS,
         run=short_writes.run_case,
-        sample=(),  # tests/storage fails each write in memory
+        quick=partial(short_writes.run_case, 0),
+        minutes=1,
         needs=(ROOT,),
     ),
     Harness(
@@ -55,7 +66,8 @@ HARNESSES = (
         unit="disks",
         cases=100,
         run=loop_device.run_case,
-        sample=(),  # reliability/tests/test_planted.py runs one with a bug
+        quick=partial(loop_device.run_case, 0, is_timed=False),
+        minutes=1.5,
         needs=(LOOP_MOUNTS, STRACE),
     ),
     Harness(
@@ -67,7 +79,9 @@ HARNESSES = (
         unit="groups of calls",
         cases=len(SCENARIOS) * crash_points.PARTS,
         run=crash_points.run_part,
-        sample=(50,),
+        quick=partial(crash_points.run_part, 50),
+        mode_of=always(Mode.NO_CLUSTER),
+        minutes=1,
         needs=(STRACE,),
     ),
     Harness(
@@ -81,7 +95,8 @@ HARNESSES = (
         unit="runs",
         cases=50,
         run=response_order.run_case,
-        sample=(0,),
+        quick=partial(response_order.run_case, 0),
+        minutes=0.5,
         needs=(STRACE,),
     ),
     Harness(
@@ -90,12 +105,14 @@ HARNESSES = (
         guarantee="every system call boundary is crash-safe",
         method=(
             "a master or a secondary is killed by strace at each call that "
-            "changes its disk, from eight initial states"
+            "changes its disk, from eight initial states, or five with failover"
         ),
         unit="calls",
         cases=sum(series.calls_max for series in KILLING),
         run=run_killing,
-        sample=(),  # `failing-calls` runs the same way
+        quick=partial(run_killing, case_of(KILLING, "a deposed master", "writer", "fdatasync", 3)),
+        mode_of=killing_mode_of,
+        minutes=1.5,
         needs=(STRACE,),
     ),
 )

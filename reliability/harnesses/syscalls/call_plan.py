@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from reliability.harness import Counts
+from reliability.harness import Counts, Mode
 from reliability.harnesses.syscalls.nodes import (
     EIO,
     KILL,
@@ -22,21 +22,21 @@ from reliability.harnesses.syscalls.setups import SETUPS
 from reliability.harnesses.syscalls.traced_node import Thread
 
 _MAIN: Mapping[str, Sequence[int]] = {
-    "fdatasync": (5, 5, 4, 4, 4, 3, 6, 6),
-    "fsync": (7, 7, 5, 5, 6, 5, 7, 7),
-    "pwrite64": (24, 18, 24, 16, 20, 18, 26, 22),
-    "rename": (5, 5, 2, 2, 3, 2, 2, 2),
-    "ftruncate": (1, 1, 2, 2, 2, 2, 3, 3),
+    "fdatasync": (5, 5, 4, 4, 4, 3, 6, 6, 6, 6, 6, 5, 5),
+    "fsync": (7, 7, 5, 5, 6, 5, 7, 7, 7, 7, 7, 7, 7),
+    "pwrite64": (24, 18, 24, 16, 20, 18, 26, 22, 22, 22, 22, 24, 22),
+    "rename": (5, 5, 2, 2, 3, 2, 2, 2, 2, 2, 2, 3, 5),
+    "ftruncate": (1, 1, 2, 2, 2, 2, 3, 3, 3, 3, 3, 3, 1),
 }
 """Upper bounds on the main thread's calls, for each setup in the order of `SETUPS`."""
 
 _WRITER: Mapping[str, Sequence[int]] = {
-    "fdatasync": (22, 22, 24, 28, 22, 26, 22, 26),
-    "fsync": (10, 10, 9, 15, 14, 16, 9, 10),
-    "pwrite64": (22, 22, 22, 28, 20, 28, 20, 26),
-    "rename": (5, 5, 4, 4, 6, 5, 4, 4),
-    "unlink": (1, 1, 1, 3, 2, 3, 1, 1),
-    "ftruncate": (1, 1, 1, 3, 3, 2, 1, 1),
+    "fdatasync": (22, 22, 24, 28, 30, 30, 22, 26, 48, 54, 50, 56, 60),
+    "fsync": (10, 10, 9, 15, 17, 17, 9, 10, 20, 22, 25, 30, 34),
+    "pwrite64": (22, 22, 22, 28, 30, 32, 20, 26, 50, 56, 52, 62, 62),
+    "rename": (5, 5, 4, 4, 6, 5, 4, 4, 8, 12, 10, 11, 14),
+    "unlink": (1, 1, 1, 3, 2, 3, 1, 1, 18, 20, 18, 20, 18),
+    "ftruncate": (1, 1, 1, 3, 3, 2, 1, 1, 3, 3, 4, 4, 3),
 }
 
 
@@ -57,8 +57,16 @@ FAILING: Sequence[FaultSeries] = (*_series(EIO, CALLS), *_series(NOTHING_WRITTEN
 KILLING: Sequence[FaultSeries] = _series(KILL, CALLS)
 
 
-def run_failing(case: int, directory: Path) -> Counts:
-    return run_series_case(*locate_case(FAILING, case), directory)
+def failing_mode_of(case: int) -> Mode:
+    return locate_case(FAILING, case)[0].setup.mode
+
+
+def killing_mode_of(case: int) -> Mode:
+    return locate_case(KILLING, case)[0].setup.mode
+
+
+def run_failing(case: int, directory: Path, *, is_timed: bool = True) -> Counts:
+    return run_series_case(*locate_case(FAILING, case), directory, is_timed=is_timed)
 
 
 def run_killing(case: int, directory: Path) -> Counts:

@@ -19,24 +19,26 @@ from pathlib import Path
 from random import Random
 from typing import Self
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
-from reliability.harness import Counts, Violation
+from reliability.harness import Counts, Mode, Violation, mode_of
 from reliability.harnesses.syscalls.after_failure import (
     first_failure,
     refused_but_written,
     syncs_after,
 )
-from reliability.harnesses.syscalls.nodes import assert_prompt_exit
-from reliability.recording import Clients, Recording, RecordingClient
+from reliability.harnesses.syscalls.nodes import EXIT_TIMEOUT_S
+from reliability.recording import Recording, RecordingClient
 from reliability.strace import Strace
 from reliability.strace_parser import Trace
+from reliability.workload import Clients
 from replog.history.parser import read_history
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
+from tests.support.cluster import MASTER, S1, S2, wait_live
 from tests.support.patched import patch
 from tests.support.waiting import wait_until
 
 VICTIMS = (MASTER, S1, MASTER)
-"""The failing node, rotating by case. In the last position, the secondaries are down."""
+"""The failing node, rotating by case. In the last position, a fixed master is alone."""
 TMPFS_SIZE = "16m"
 SIZE_BYTES = 32 * 1024 * 1024
 FREE_BYTES_MAX = 1024 * 1024
@@ -166,22 +168,24 @@ class Plan:
     @classmethod
     def of(cls, case: int) -> Self:
         round_, turn = divmod(case, len(VICTIMS))
-        return cls(case, VICTIMS[turn], turn == len(VICTIMS) - 1, round_ % 2 == 1)
+        is_alone = turn == len(VICTIMS) - 1 and mode_of(case) is Mode.FIXED
+        return cls(case, VICTIMS[turn], is_alone, round_ % 2 == 1)
 
 
-def run_case(case: int, directory: Path, *patches: str) -> Counts:
+def run_case(case: int, directory: Path, *patches: str, is_timed: bool = True) -> Counts:
     """Make one node's disk fail permanently under load. The case number selects how and when.
 
     Args:
         patches: Bugs to plant in that node, for testing this harness.
+        is_timed: Whether the node must exit within `EXIT_TIMEOUT_S`.
     """
     plan = Plan.of(case)
     with (
         loop_disk(
             directory / "memory", directory / plan.victim, turns_read_only=plan.is_read_only
         ) as disk,
-        ProcessCluster(directory) as cluster,
-        Recording(directory / "run.jsonl", cluster.urls) as recording,
+        HarnessCluster(directory, mode_of(case), has_small_segments=False) as cluster,
+        cluster.record() as recording,
     ):
         node = cluster.node[plan.victim]
         patch(node, *patches)
@@ -198,12 +202,16 @@ def run_case(case: int, directory: Path, *patches: str) -> Counts:
                 cluster.start(name)
                 wait_live(cluster, name)
         counts.update(converge_and_check(cluster, recording, failed=(plan.victim,)))
-        counts.update(_check_last_calls(plan.victim, strace.read(), str(node.data), recording.path))
+        counts.update(
+            _check_last_calls(
+                plan.victim, strace.read(), str(node.data), recording.path, is_timed=is_timed
+            )
+        )
         cluster.close()
         return counts
 
 
-def _fail(plan: Plan, disk: LoopDisk, cluster: ProcessCluster, recording: Recording) -> int:
+def _fail(plan: Plan, disk: LoopDisk, cluster: HarnessCluster, recording: Recording) -> int:
     """Make the disk fail under load, and return the node's exit status."""
     random = Random(plan.case)
     node = cluster.node[plan.victim]
@@ -233,14 +241,16 @@ def _fail(plan: Plan, disk: LoopDisk, cluster: ProcessCluster, recording: Record
     return status
 
 
-def _assert_others_serve(recording: Recording, cluster: ProcessCluster, victim: str) -> None:
+def _assert_others_serve(recording: Recording, cluster: HarnessCluster, victim: str) -> None:
     client = RecordingClient(recording, 100, timeout_s=20)
     outcomes: list[str]
-    if victim == MASTER:
+    if victim == MASTER and not cluster.has_failover:
         outcomes = [client.read(cluster.url(name)).outcome for name in (S1, S2)]
     else:
+        url = cluster.url(cluster.by_role()[0])
         outcomes = [
-            client.append([f"{number} after the failure"], w=2).outcome for number in range(5)
+            client.append([f"{number} after the failure"], w=2, node=url).outcome
+            for number in range(5)
         ]
     client.close()
     if set(outcomes) != {"ok"}:
@@ -256,7 +266,9 @@ def _check_exit(status: int, output: Sequence[str]) -> Counts:
     return {"failed": 1}
 
 
-def _check_last_calls(victim: str, trace: Trace, data: str, history: Path) -> Counts:
+def _check_last_calls(
+    victim: str, trace: Trace, data: str, history: Path, *, is_timed: bool
+) -> Counts:
     """Assert that the node exited soon, synced no more, and refused nothing that it wrote."""
     failure = first_failure(trace, data)
     syncs = syncs_after(failure, trace.calls, data)
@@ -268,7 +280,8 @@ def _check_last_calls(victim: str, trace: Trace, data: str, history: Path) -> Co
     stored = refused_but_written(refused, trace.calls, data)
     if stored:
         raise Violation(f"P3: {victim} wrote messages that it reported as not stored: {stored}")
-    assert_prompt_exit(failure.exit_delay_s)
+    if is_timed and failure.exit_delay_s > EXIT_TIMEOUT_S:
+        raise Violation(f"{victim} exited only after {failure.exit_delay_s:.3f} s")
     within_s = next((one for one in EXIT_BUCKETS_S if failure.exit_delay_s <= one), None)
     bucket = "exited later" if within_s is None else f"exited within {within_s:g} s"
     return {f"{victim} exited after a failed {failure.call.name}": 1, bucket: 1}

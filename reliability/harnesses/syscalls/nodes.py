@@ -6,23 +6,25 @@ selects the N-th such call of that thread.
 
 from __future__ import annotations
 
-import os
+import json
 import re
 import signal
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from random import Random
 
 import httpx2
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
-from reliability.harness import Counts, Violation
+from reliability.harness import NOT_REACHED, Counts, Violation
 from reliability.harnesses.syscalls.setups import Setup
 from reliability.harnesses.syscalls.traced_node import Thread, TracedNode
 from reliability.recording import Recording, RecordingClient
 from reliability.syscall_order import find_order_violations
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, responds, wait_live
+from tests.support.cluster import MASTER, S1, S2, call, responds, wait_live
 from tests.support.waiting import wait_until
 
 PROGRAM = "reliability.harnesses.syscalls.small_node"
@@ -37,6 +39,7 @@ PLAN = ((1, 1), (3, 2), (1, 3), (2, 2), (1, 1), (3, 3), (1, 2))
 
 PENDING_AFTER_S = 2.0
 EXIT_TIMEOUT_S = 1.0
+LATE_EXIT = "late exits"
 _FAULT_MESSAGE = re.compile(r"Input/output error|EIO|stored 0 bytes")
 
 
@@ -58,14 +61,22 @@ class FaultSeries:
         return f"{self.setup.name}: {self.call} of the {self.thread} thread gets {self.injection}"
 
 
-def run_series_case(series: FaultSeries, number: int, directory: Path) -> Counts:
-    """Run case `number` of a series, counting from 1."""
+def run_series_case(
+    series: FaultSeries, number: int, directory: Path, *, is_timed: bool = True
+) -> Counts:
+    """Run case `number` of a series, counting from 1.
+
+    Args:
+        is_timed: Whether a node whose disk failed must exit within `EXIT_TIMEOUT_S`.
+    """
     with (
-        ProcessCluster(directory) as cluster,
-        Recording(directory / "run.jsonl", cluster.urls) as recording,
+        HarnessCluster(directory, series.setup.mode, has_small_segments=False) as cluster,
+        cluster.record() as recording,
     ):
         _prepare(series.setup, cluster, recording)
         counts = Counter(_run(series, number, cluster, recording, directory))
+        if is_timed and counts[LATE_EXIT]:
+            raise Violation(f"{series}, {number}: the node took over {EXIT_TIMEOUT_S:g} s to exit")
         for name in cluster.nodes:
             if not cluster.node[name].is_running:
                 cluster.start(name)
@@ -79,36 +90,37 @@ def run_series_case(series: FaultSeries, number: int, directory: Path) -> Counts
     return counts
 
 
-def _prepare(setup: Setup, cluster: ProcessCluster, recording: Recording) -> None:
+def _prepare(setup: Setup, cluster: HarnessCluster, recording: Recording) -> None:
     """Prepare the disks, and start every node except the one that gets the fault."""
     for node in cluster.node.values():
         node.program = PROGRAM
-    for line in setup.prepare(cluster):
-        recording.write(line)
+    setup.prepare(cluster, recording)
     if setup.is_corrupt:
         recording.fault("rotted", cluster.url(setup.node))
     others = [name for name in (S2, S1, MASTER) if name != setup.node]
     for name in others:
-        cluster.start(name)
+        if not cluster.node[name].is_running:
+            cluster.start(name)
     for name in others:
         wait_live(cluster, name)
 
 
-def _are_logs_complete(cluster: ProcessCluster) -> bool:
+def _are_logs_complete(cluster: HarnessCluster) -> bool:
     """Whether a read on each node returns the whole log of the master."""
-    counts: list[int] = []
+    last_ids: list[int] = []
     try:
         for name in cluster.nodes:
             response = call("GET", f"{cluster.url(name)}/logs")
-            counts.append(len(response.json()) if response.status_code == 200 else -1)
+            entries = response.json() if response.status_code == 200 else [{"id": -1}]
+            last_ids.append(entries[-1]["id"] if entries else 0)
         health = call("GET", f"{cluster.url(MASTER)}/health").json()
     except httpx2.TransportError:
         return False
-    return set(counts) == {health["last_id"]}
+    return set(last_ids) == {health["last_id"]}
 
 
 def _run(
-    series: FaultSeries, number: int, cluster: ProcessCluster, recording: Recording, directory: Path
+    series: FaultSeries, number: int, cluster: HarnessCluster, recording: Recording, directory: Path
 ) -> Counts:
     """Run the cluster until the faulty node exits, and check the result."""
     victim = cluster.node[series.setup.node]
@@ -127,7 +139,7 @@ def _run(
         assert status == 0, (
             f"{series}, {number}: the node exited with {status}\n{victim.output()[-3000:]}"
         )
-        return {"call numbers not reached": 1}
+        return {NOT_REACHED: 1}
     if number == series.calls_max:
         raise Violation(
             f"{series}: the run made at least {number} such calls; raise the bound in call_plan.py"
@@ -160,16 +172,8 @@ def _check_reaction(series: FaultSeries, traced: TracedNode, status: int) -> Cou
     after_s = traced.exit_delay_s(traced.faulted[-1])
     assert after_s is not None, "strace did not see the node exit"
     counts["the node exited"] += 1
-    assert_prompt_exit(after_s)
+    counts[LATE_EXIT] += after_s > EXIT_TIMEOUT_S
     return counts
-
-
-def assert_prompt_exit(after_s: float) -> None:
-    """In a full run, assert that a node exited soon enough after its disk failed."""
-    is_full_run = "PYTEST_CURRENT_TEST" not in os.environ  # tests do not assert on timing
-    assert after_s <= EXIT_TIMEOUT_S or not is_full_run, (
-        f"the node exited only after {after_s:.3f} s"
-    )
 
 
 def _kind(path: str) -> str:
@@ -180,7 +184,7 @@ def _kind(path: str) -> str:
     return "the directory"
 
 
-def _run_workload(cluster: ProcessCluster, recording: Recording, setup: Setup) -> None:
+def _run_workload(cluster: HarnessCluster, recording: Recording, setup: Setup) -> None:
     """Append and read as planned while the faulty node is running."""
     url, node = cluster.url(MASTER), cluster.node[setup.node]
     wait_until(
@@ -191,6 +195,12 @@ def _run_workload(cluster: ProcessCluster, recording: Recording, setup: Setup) -
         "the master is ready",
         explain=cluster.explain,
     )
+    if setup.is_elected:
+        wait_until(
+            lambda: _try_to_elect(cluster, setup.node),
+            "the node is elected or exits",
+            explain=cluster.explain,
+        )
     client = RecordingClient(recording, 1, timeout_s=20)
     for index, (count, concern) in enumerate(PLAN):
         if not node.is_running:
@@ -198,16 +208,30 @@ def _run_workload(cluster: ProcessCluster, recording: Recording, setup: Setup) -
         messages = [f"message {one} of append {index} by plan" for one in range(count)]
         client.append(messages, w=concern, timeout=PENDING_AFTER_S, key=f"plan {index}")
         client.read(node.url)
+    if cluster.has_failover:  # one round each, so that the number of calls stays bounded
+        recording.topics.exercise(client, Random(0))
+        recording.consumer.exercise(client)
+        recording.trims.exercise(client, Random(0))
     client.close()
 
 
-def _assert_others_serve(cluster: ProcessCluster, recording: Recording, victim: str) -> None:
+def _try_to_elect(cluster: HarnessCluster, name: str) -> bool:
+    """Request a leadership transfer, unless the node is the master or has exited."""
+    if not cluster.node[name].is_running or cluster.current_master() == name:
+        return True
+    cluster.request(S2, "PUT", "/members/master", json.dumps({"node": cluster.url(name)}))
+    return False
+
+
+def _assert_others_serve(cluster: HarnessCluster, recording: Recording, victim: str) -> None:
     client = RecordingClient(recording, 2, timeout_s=20)
     outcomes: list[str]
+    if cluster.has_failover:
+        cluster.current_master()
     if victim == MASTER:
         outcomes = [client.read(cluster.url(name)).outcome for name in (S1, S2)]
     else:
-        outcomes = [client.append(["after the failure"], w=2).outcome]
+        outcomes = [client.append(["after the failure"], w=2, node=cluster.url(MASTER)).outcome]
         outcomes.append(client.read(cluster.url(S2)).outcome)
     client.close()
     if set(outcomes) != {"ok"}:

@@ -11,13 +11,15 @@ import signal
 from collections import Counter
 from pathlib import Path
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
-from reliability.harness import Counts, Violation
-from reliability.recording import Clients, Recording, RecordingClient
+from reliability.harness import Counts, Violation, mode_of
+from reliability.recording import Recording, RecordingClient
 from reliability.strace import Strace
 from reliability.strace_parser import Call
 from reliability.syscall_order import Announcement, find_order_violations
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster
+from reliability.workload import Clients
+from tests.support.cluster import Node
 from tests.support.waiting import wait_until
 
 PROGRAM = "reliability.harnesses.syscalls.small_node"
@@ -50,13 +52,14 @@ def announcement_of(call: Call) -> Announcement | None:
     return Announcement(last_id=max(ids)) if ids else None
 
 
-def _append_pending(cluster: ProcessCluster, recording: Recording) -> int:
-    """Make appends that end as pending while S2 is suspended, and return their number."""
-    node = cluster.node[S2]
+def _append_pending(node: Node, recording: Recording) -> int:
+    """Make appends that end as pending while `node` is suspended, and return their number."""
     node.send(signal.SIGSTOP)
     recording.fault("pause", node.url)
     client = RecordingClient(recording, 50, timeout_s=20)
-    lines = [client.append([f"{n}"], w=3, timeout=PENDING_AFTER_S) for n in range(PENDING)]
+    # With failover, a timeout that expires before the commit gives an unknown outcome. 0 waits.
+    timeout = 0 if recording.has_failover else PENDING_AFTER_S
+    lines = [client.append([f"{n}"], w=3, timeout=timeout) for n in range(PENDING)]
     client.close()
     node.send(signal.SIGCONT)
     recording.fault("resume", node.url)
@@ -68,12 +71,16 @@ def run_case(case: int, directory: Path) -> Counts:
     """Trace one run, and check the order of its calls. The case number seeds the clients."""
     counts: Counter[str] = Counter()
     with (
-        ProcessCluster(directory) as cluster,
-        Recording(directory / "run.jsonl", cluster.urls) as recording,
+        HarnessCluster(directory, mode_of(case), has_small_segments=False) as cluster,
+        cluster.record() as recording,
     ):
         for node in cluster.node.values():
             node.program = PROGRAM
         cluster.start_all()
+        master, secondary, untraced = cluster.by_role()
+        # A node that forwards an append relays a response about entries that it may not have.
+        recording.writable_nodes = [cluster.url(master)]
+        recording.trims.retain("traces")  # the order check takes a deleted segment for a new one
         straces = {
             name: Strace(
                 cluster.node[name].pid,
@@ -81,11 +88,11 @@ def run_case(case: int, directory: Path) -> Counts:
                 calls=CALLS,
                 all_threads=True,
             )
-            for name in (MASTER, S1)
+            for name in (master, secondary)
         }
         with Clients(recording, seed=case, clients=4) as clients:
             wait_until(lambda: clients.acknowledged >= APPENDS, "appends are acknowledged")
-        counts["answered 202"] += _append_pending(cluster, recording)
+        counts["answered 202"] += _append_pending(cluster.node[untraced], recording)
         for name, strace in straces.items():
             strace.close()
             calls = strace.read().calls
@@ -96,9 +103,9 @@ def run_case(case: int, directory: Path) -> Counts:
             violations = find_order_violations(calls, announcement_of, epoch=1)
             if violations:
                 raise Violation(f"P2: {name}: " + "\n".join(violations[:5]))
-            counts[f"responses and acknowledgements of a {cluster.node[name].role}"] += (
-                announcements
-            )
+            counts[
+                f"responses and acknowledgements of a {'master' if name == master else 'secondary'}"
+            ] += announcements
             counts["syncs"] += sum(call.name in {"fsync", "fdatasync"} for call in calls)
         counts.update(converge_and_check(cluster, recording))
     return counts

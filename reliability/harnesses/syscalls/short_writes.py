@@ -10,13 +10,14 @@ import resource
 from collections import Counter
 from pathlib import Path
 
+from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
-from reliability.harness import Counts, Violation
-from reliability.recording import Recording, RecordingClient
-from tests.support.cluster import MASTER, S1, Node, ProcessCluster
+from reliability.harness import Counts, Violation, mode_of
+from reliability.recording import RecordingClient
+from tests.support.cluster import Node
 from tests.support.waiting import wait_until
 
-VICTIMS = (MASTER, S1)
+VICTIMS = ("master", "secondary")
 LENGTHS = 10
 """The number of write lengths that one case tries."""
 
@@ -33,29 +34,32 @@ def run_case(case: int, directory: Path) -> Counts:
     group, victim_index = divmod(case, len(VICTIMS))
     counts: Counter[str] = Counter()
     with (
-        ProcessCluster(directory) as cluster,
-        Recording(directory / "run.jsonl", cluster.urls) as recording,
+        HarnessCluster(directory, mode_of(case), has_small_segments=False) as cluster,
+        cluster.record() as recording,
     ):
         cluster.start_all()
         client = RecordingClient(recording, 1, timeout_s=20)
         client.append(["x" * _FIRST_BYTES], w=3)
         for length in range(group * LENGTHS, (group + 1) * LENGTHS):
-            counts.update(_cut_short(cluster.node[VICTIMS[victim_index]], length, client))
+            roles = cluster.by_role()
+            recording.writable_nodes = [cluster.url(roles[0])]
+            node = cluster.node[roles[victim_index]]
+            counts.update(_cut_short(node, VICTIMS[victim_index], length, client))
         client.close()
         counts.update(converge_and_check(cluster, recording))
     return counts
 
 
-def _cut_short(node: Node, length: int, client: RecordingClient) -> Counts:
+def _cut_short(node: Node, role: str, length: int, client: RecordingClient) -> Counts:
     """Limit the node to writing `length` bytes of a batch, then lift the limit."""
     before = _segment(node)
     _limit(node, len(before) + length)
-    concern = 1 if node.name == MASTER else 3
+    concern = 1 if role == "master" else 3
     append = client.append([f"of which {length:03} bytes fit"], w=concern, timeout=0.5)
     is_complete = append.outcome == "ok"
     if not is_complete:
         wait_until(lambda: _segment(node) == before, "the partial write is rolled back")
-        expected = "refused" if node.name == MASTER else "pending"
+        expected = "refused" if role == "master" else "pending"
         if append.outcome != expected:
             raise Violation(f"P3: with room for {length} bytes on {node.name}: {append}")
     elif len(_segment(node)) > len(before) + length:
@@ -66,7 +70,7 @@ def _cut_short(node: Node, length: int, client: RecordingClient) -> Counts:
     )
     if not node.is_running:
         raise Violation(f"{node.name} exited after a short write\n{node.output()}")
-    return {"whole writes" if is_complete else f"writes cut short on the {node.role}": 1}
+    return {"whole writes" if is_complete else f"writes cut short on the {role}": 1}
 
 
 def _accepts_an_append(client: RecordingClient) -> bool:

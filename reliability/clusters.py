@@ -1,0 +1,85 @@
+"""The three node processes that a harness tests, with failover or with a fixed master."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Self
+
+from reliability import small_segments
+from reliability.harness import Mode
+from reliability.recording import Recording
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call
+from tests.support.waiting import wait_until
+
+
+class HarnessCluster(ProcessCluster):
+    """A `ProcessCluster` in one mode. With failover, `MASTER` names only the first master.
+
+    Args:
+        options: The options of every node, because any of them may become the master.
+        has_small_segments: Whether segments have 64 KiB, so that a short run can trim some.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        mode: Mode,
+        *,
+        options: Sequence[str] = (),
+        has_small_segments: bool = True,
+    ) -> None:
+        self.has_failover = mode is Mode.FAILOVER
+        super().__init__(
+            directory,
+            failover=self.has_failover,
+            master_options=options,
+            secondary_options=dict.fromkeys((S1, S2), options) if self.has_failover else None,
+        )
+        self._directory = directory
+        self._has_small_segments = has_small_segments
+
+    def start(self, node: str, *, delay_s: float | None = None) -> None:
+        if self._has_small_segments:
+            small_segments.apply_to(self.node[node])
+        super().start(node, delay_s=delay_s)
+
+    def start_all(self) -> Self:
+        """Start every node, and wait until the cluster can survive the loss of one."""
+        super().start_all()
+        if self.has_failover:
+            self.wait_voting()
+        return self
+
+    def record(self) -> Recording:
+        """Begin the history of this cluster."""
+        return Recording(
+            self._directory / "run.jsonl",
+            self.urls,
+            has_failover=self.has_failover,
+            has_small_segments=self._has_small_segments,
+        )
+
+    def by_role(self) -> tuple[str, ...]:
+        """Return the master and then the secondaries. With failover, wait for a master."""
+        master = self.current_master() if self.has_failover else MASTER
+        return master, *(node for node in self.nodes if node != master)
+
+    def transfer_leadership(self, node: str) -> None:
+        """Request the transfer until `node` is the master."""
+
+        def is_master() -> bool:
+            master = self.current_master()
+            if master != node:
+                body = json.dumps({"node": self.node[node].url})
+                self.request(master, "PUT", "/members/master", body)
+            return master == node
+
+        wait_until(is_master, f"{node} is the master", explain=self.explain)
+
+    def secondary_reports(self, master: str) -> dict[str, dict]:
+        """Return what `GET /health` on `master` says about each secondary, by name."""
+        names = {node.url: name for name, node in self.node.items()}
+        health = call("GET", f"{self.node[master].url}/health").json()
+        return {names[report["url"]]: report for report in health.get("secondaries") or ()}
