@@ -27,6 +27,31 @@ def test_async_client_works_across_event_loops_and_stores_once():
     assert cluster.messages == ["m1", "m2", "m3"]
 
 
+ITERATORS_LEFT_OPEN = """
+import asyncio, sys
+from replog import AsyncClient
+async def main(iterators):
+    client = AsyncClient(sys.argv[1])
+    for _ in range(5):
+        iterators.append(client.read())
+        async for entry in iterators[-1]:
+            if entry.id == 101:
+                break
+async def leave():
+    async for entry in AsyncClient(sys.argv[1]).read():
+        if entry.id == 101:
+            break
+asyncio.run(main(kept := []))
+asyncio.run(leave())
+print("ended")
+"""
+
+
+def test_event_loop_ends_silently_while_streamed_reads_are_open():
+    with served(FakeCluster(messages=500 * [20_000 * "x"])) as url:
+        assert run(ITERATORS_LEFT_OPEN, url) == "ended\n"
+
+
 FORKED_IN_A_LOOP = """
 import asyncio, os, sys
 from replog import AsyncClient
