@@ -14,7 +14,7 @@ from tests.support.waiting import wait_until
 
 SECTION = (ROOT / "docs/guides/audit-log.md").read_text().partition("\n## ")[0]
 COMMANDS = re.findall(r"^    ((?:replog|python3) .*)$", SECTION, re.MULTILINE)
-EXPECTED_OUTPUT = re.findall(r"^    (\{.*|OK: .*|entry .*)$", SECTION, re.MULTILINE)
+EXPECTED_OUTPUT = re.findall(r"^(\{.*|OK: .*|entry .*)$", SECTION, re.MULTILINE)
 
 
 @pytest.fixture
@@ -66,7 +66,7 @@ def shell(tmp_path):
 
 @pytest.mark.slow
 def test_ten_commands_lead_from_the_first_entry_to_its_proof(shell):
-    assert len(COMMANDS) == 10
+    assert (len(COMMANDS), len(EXPECTED_OUTPUT)) == (10, 3)
     printed = "\n".join(shell(command) for command in COMMANDS)
     for text in EXPECTED_OUTPUT:
         assert without_times(text) in without_times(printed)

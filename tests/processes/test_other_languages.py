@@ -60,7 +60,7 @@ def running(directory: Path, run: str) -> Iterator[dict[str, Path]]:
 
 
 def wait_for_cursors(directory: Path, next_id: int, outputs: dict[str, Path]) -> None:
-    cursor_files = [directory / language / "place" for language in PROGRAMS]
+    cursor_files = [directory / language / "cursor" for language in PROGRAMS]
     wait_until(
         lambda: all(
             one.exists() and one.read_text().startswith(f"{next_id}-") for one in cursor_files
