@@ -334,7 +334,7 @@ class Post:
 def record_response(
     recording: Recording, node: str, line: AppendRecord, response: Response
 ) -> None:
-    """Fill in `line` from the response of `node` to an append (docs/reference/http.md)."""
+    """Fill in `line` from the response of `node` to an append (docs/reference/http-writing.md)."""
     outcomes: dict[int, Outcome] = {200: "ok", 202: "pending", 500: "unknown", 502: "unknown"}
     line.returned = recording.now()
     line.outcome = outcomes.get(response.status, "refused")
