@@ -1,9 +1,7 @@
 """Makes the pictures in docs/images, from a real cluster.
 
-    pip install playwright pillow      and chromium, as Debian's package
-    python docs/screenshots.py         ports 8000 to 8002 must be free, or give another first one
-
-SHELL.
+pip install playwright pillow      and chromium, as Debian's package
+python docs/screenshots.py         ports 8000 to 8002 must be free, or give another first one
 """
 
 from __future__ import annotations

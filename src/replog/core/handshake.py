@@ -366,7 +366,10 @@ class Handshake:
     def maybe_truncate_unrepairable_range(
         self, link: LinkId, heartbeat: Heartbeat, out: list[Effect]
     ) -> None:
-        """Truncate from a corrupt range on, if that range extends past the leader's last entry."""
+        """Truncate from a corrupt range on, if that range extends past the leader's last entry.
+
+        If that would remove committed entries, refuse the leader instead.
+        """
         state = self._state
         damage = state.repair.damage_past_leader_log(link, heartbeat.committed_id)
         if link == state.leader_link and heartbeat.epoch == state.epoch and damage is not None:

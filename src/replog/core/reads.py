@@ -86,7 +86,7 @@ class FollowerReads:
             self._request_read_index(out) if needs_read_index else None,
             earliest_deadline(state.now, event.timeout, event.max_lag if is_lagging else None),
             event.max_lag,
-            was_leaderless=not self.has_leader,
+            is_target_provisional=not self.has_leader,
         )
         self._fresh_reads.add(read)
 
@@ -95,8 +95,9 @@ class FollowerReads:
 
     def _serve_or_requeue(self, read: FreshRead, out: list[Effect]) -> None:
         """Serve a read whose target entry is visible, or requeue it if the data is too stale."""
-        if read.was_leaderless and self.has_leader:
-            read.was_leaderless, read.target_id = False, max(read.target_id, self._state.intact_id)
+        if read.is_target_provisional and self.has_leader:
+            read.is_target_provisional = False
+            read.target_id = max(read.target_id, self._state.intact_id)
             if read.target_id > self._state.visible_id:
                 self._has_leader_targets = True
                 self._fresh_reads.add(read)
@@ -320,8 +321,8 @@ class FreshRead:
             any.
         deadline: when the read fails; None for no limit.
         max_lag: the highest lag allowed when the read is served; None for no limit.
-        was_leaderless: there was no leader at some point since it arrived, so `target_id` may be
-            too low.
+        is_target_provisional: `target_id` may be too low, because there was no leader or the log
+            was corrupt at some point since the read arrived.
     """
 
     request: RequestId
@@ -330,7 +331,7 @@ class FreshRead:
     read_index_round: int | None
     deadline: Tick | None
     max_lag: Tick | None = None
-    was_leaderless: bool = False
+    is_target_provisional: bool = False
 
 
 class FreshReads:
@@ -385,10 +386,8 @@ class FreshReads:
     def cap_awaited_ids(self, intact_id: EntryId) -> None:
         """Cap the id that each read waits for at `intact_id`, but never below its `required_id`."""
         for read in self.waiting.values():
-            read.target_id, read.was_leaderless = (
-                max(read.required_id, min(read.target_id, intact_id)),
-                True,
-            )
+            read.target_id = max(read.required_id, min(read.target_id, intact_id))
+            read.is_target_provisional = True
         known = [read for read in self.waiting.values() if read.read_index_round is None]
         self._by_target_id = [(read.target_id, read.request) for read in known]
         heapq.heapify(self._by_target_id)

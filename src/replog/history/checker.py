@@ -70,8 +70,9 @@ def check_history(source: Iterable[bytes]) -> CheckResult:
 def _visible_entry_losses(history: History) -> DataLosses:
     """Return the faults after which a node may serve fewer entries than it did before.
 
-    A secondary must relearn the commit index after it loses power, or after the master's disk is
-    wiped. A fixed master serves all its durable entries, so a power loss does not excuse it.
+    A secondary may serve fewer after it loses power or the master's disk is wiped, until it learns
+    the commit index again. A fixed master serves all its durable entries, so it must serve as many
+    after a power loss as before.
     """
     master = history.master
     secondaries = [node for node in history.nodes if node != master]

@@ -155,8 +155,8 @@ def _consistent_runs(
 ) -> list[ValidRun]:
     """Return the runs that are consistent with each other, in order.
 
-    Runs can conflict, for example if a file of a diverged log was copied in. A hash covers all
-    earlier data, so the run that contains the durable mark is trusted, or else the last run.
+    Runs can conflict, for example if a file of a diverged log was copied in. The run that contains
+    the durable mark is trusted, or the last run if none does. Runs that contradict it are left out.
     """
     marked_indexes = (
         index for index, run in enumerate(runs) if mark is not None and _contains_mark(run, mark)

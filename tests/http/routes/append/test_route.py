@@ -21,12 +21,12 @@ from tests.http.raw import request_bytes
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
 
-SEED_BODY = b'{"message": "This is a test log entry."}'
+EXAMPLE_BODY = b'{"message": "This is a test log entry."}'
 
 
 def test_basic_append_response_matches_byte_for_byte(master):
     with master.connect() as connection:
-        response = connection.append(SEED_BODY)
+        response = connection.append(EXAMPLE_BODY)
         assert response.status == 200
         assert response.headers["content-type"] == "application/json"
         assert response.headers["log-acks"] == "3/3"
@@ -117,7 +117,7 @@ def test_default_timeout_applies_to_appends_without_one():
 @each("doubt", [InDoubtReason.DISK_FAILED, InDoubtReason.DISK_HANGS])
 @each(
     ("body", "entries"),
-    [(SEED_BODY, "entry 7 was"), (b'[{"message":"a"},{"message":"b"}]', "entries 7 to 8 were")],
+    [(EXAMPLE_BODY, "entry 7 was"), (b'[{"message":"a"},{"message":"b"}]', "entries 7 to 8 were")],
 )
 def test_append_outcome_is_unknown_when_the_disk_fails(master, body, entries, doubt):
     master.node.doubt = doubt
@@ -132,7 +132,7 @@ def test_append_outcome_is_unknown_when_the_disk_fails(master, body, entries, do
 def test_each_node_refusal_maps_to_its_problem_type(master, reason):
     master.node.refusal = Refused(reason, "what happened, and what to do")
     with master.connect() as connection:
-        response = connection.append(SEED_BODY)
+        response = connection.append(EXAMPLE_BODY)
         kind = PROBLEMS[reason.value]
         assert response.status == kind.status
         assert response.status in (400, 404, 410, 412, 413, 422, 500, 503, 507)
@@ -146,7 +146,9 @@ def test_each_node_refusal_maps_to_its_problem_type(master, reason):
 
 def test_empty_node_waiting_for_its_master_returns_a_retryable_error(secondary):
     secondary.node.log_id = None
-    response = secondary.request("POST", "/logs", SEED_BODY, {"Content-Type": "application/json"})
+    response = secondary.request(
+        "POST", "/logs", EXAMPLE_BODY, {"Content-Type": "application/json"}
+    )
     assert (response.status, response.problem()["retryable"]) == (503, True)
 
 
@@ -154,7 +156,7 @@ def test_empty_node_waiting_for_its_master_returns_a_retryable_error(secondary):
 def test_a_secondary_refuses_appends_and_names_the_master(secondary, master_url):
     secondary.node.master_url = master_url
     with secondary.connect() as connection:
-        response = connection.append(SEED_BODY)
+        response = connection.append(EXAMPLE_BODY)
         assert response.status == 405
         assert response.headers["allow"] == "GET, HEAD"
         problem = response.problem()
@@ -166,7 +168,7 @@ def test_a_secondary_refuses_appends_and_names_the_master(secondary, master_url)
 
 def test_internal_error_says_the_append_may_have_been_stored(master, caplog):
     master.node.raises = RuntimeError("planted")
-    response = master.append(SEED_BODY)
+    response = master.append(EXAMPLE_BODY)
     assert response.status == 500
     assert "may have been stored" in str(response.problem()["detail"])
     wait_until(
@@ -178,7 +180,7 @@ def test_internal_error_says_the_append_may_have_been_stored(master, caplog):
 def test_node_failure_reaches_waiting_appends_without_repeated_tracebacks(master, caplog):
     master.node.raises = NodeFailedError("planted")
     with master.connect() as connection:
-        response = connection.append(SEED_BODY)
+        response = connection.append(EXAMPLE_BODY)
         assert response.status == 500
         assert "may have been stored" in str(response.problem()["detail"])
         assert connection.request("GET", "/livez").status == 200, "the connection stays usable"
