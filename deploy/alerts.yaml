@@ -52,6 +52,24 @@ groups:
         annotations:
           summary: "The consumer {{ $labels.consumer }} is making no progress, or has failed entries"
 
+      # The first half covers `--follow` (the job is `backup`), even if it is down and the log is idle.
+      # The second covers any backup with `--track`, and needs only the nodes' metrics.
+      - alert: ReplogBackupStale
+        expr: >-
+          (
+            up{job="backup"}
+            unless time() - max_over_time(replog_backup_last_success_timestamp_seconds[10m]) < 600
+          )
+          or (
+            replog_committed_id - ignoring (consumer) group_right replog_consumer_lag_entries{consumer=~"backup:.+"}
+            < ignoring (consumer) group_left replog_committed_id offset 10m
+          )
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The last good backup of {{ or $labels.consumer $labels.instance }} is over 15 minutes old"
+
       # Less than 100 MB counts as full: busy nodes write that in seconds.
       - alert: ReplogDiskFills
         expr: predict_linear(replog_disk_free_bytes[6h], 24 * 3600) < 1e8

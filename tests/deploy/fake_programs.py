@@ -79,6 +79,7 @@ def start(unit: str) -> None:
     for directory in " ".join(settings.get("StateDirectory", ())).split():
         Path("/var/lib", directory).mkdir(exist_ok=True)
     [command] = settings["ExecStart"]
+    command = re.sub(r"\$\{(\w+)\}", lambda match: environment[match[1]], command)
     arguments = [word for word in shlex.split(command) if word != "$ARGS"]
     with Path("/var/lib", f"{unit}.log").open("ab") as log:
         process = subprocess.Popen(

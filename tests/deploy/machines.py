@@ -85,6 +85,10 @@ class Machines:
         """Return the host directory that holds the machine's private directories."""
         return self._directory / name
 
+    def network_prefix(self, name: str) -> list[str]:
+        """Return a command that runs a program of the host in the machine's network."""
+        return ["nsenter", f"--net={self._network.namespace(name)}"]
+
     def address(self, name: str) -> str:
         return self._network.address(name)
 
@@ -96,7 +100,7 @@ class Machines:
         hosts = [f"{self.address(one)} {one}\n" for one in self._names]
         (files / "etc" / "hosts").write_text("127.0.0.1 localhost\n" + "".join(hosts))
         unshare = ["unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child"]
-        command = ["nsenter", f"--net={self._network.namespace(name)}", *unshare, "sh", "-c"]
+        command = [*self.network_prefix(name), *unshare, "sh", "-c"]
         mounts = []
         for inside, outside in HOST_DIRECTORIES.items():
             Path(f"{files}{inside}").mkdir(parents=True)

@@ -335,3 +335,78 @@ tests:
           - exp_labels: {instance: truncated, severity: warning}
             exp_annotations: {summary: truncated has refused or altered ingested records}
       - {eval_time: 25m, alertname: ReplogIngestLoss}
+
+  - name: a continuous backup fails, is dead, or never succeeds
+    interval: 1m
+    input_series:
+      - series: up{job="backup", instance="well"}
+        values: 1x30
+      - series: replog_backup_last_success_timestamp_seconds{job="backup", instance="well"}
+        values: 0+60x30
+      - series: up{job="backup", instance="restarted"}
+        values: 1 1 0 0 1x26
+      - series: replog_backup_last_success_timestamp_seconds{job="backup", instance="restarted"}
+        values: 0 60 stale _ 240+60x26
+      - series: up{job="backup", instance="failing"}
+        values: 1x30
+      - series: replog_backup_last_success_timestamp_seconds{job="backup", instance="failing"}
+        values: 0 60x29
+      - series: up{job="backup", instance="dead"}
+        values: 1 1 0x28
+      - series: replog_backup_last_success_timestamp_seconds{job="backup", instance="dead"}
+        values: 0 60 stale
+      - series: up{job="backup", instance="never"}
+        values: 1x30
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ReplogBackupStale}
+      - eval_time: 14m
+        alertname: ReplogBackupStale
+        exp_alerts:
+          - exp_labels: {job: backup, instance: never, severity: critical}
+            exp_annotations: {summary: "The last good backup of never is over 15 minutes old"}
+      - eval_time: 30m
+        alertname: ReplogBackupStale
+        exp_alerts:
+          - exp_labels: {job: backup, instance: never, severity: critical}
+            exp_annotations: {summary: "The last good backup of never is over 15 minutes old"}
+          - exp_labels: {job: backup, instance: failing, severity: critical}
+            exp_annotations: {summary: "The last good backup of failing is over 15 minutes old"}
+          - exp_labels: {job: backup, instance: dead, severity: critical}
+            exp_annotations: {summary: "The last good backup of dead is over 15 minutes old"}
+
+  - name: a tracked backup lacks old entries
+    interval: 1m
+    input_series:
+      - series: replog_committed_id{instance="idle"}
+        values: 7x30
+      - series: replog_consumer_lag_entries{instance="idle", consumer="backup:local"}
+        values: 0x30
+      - series: replog_committed_id{instance="busy"}
+        values: 0+100x30
+      - series: replog_consumer_lag_entries{instance="busy", consumer="backup:local"}
+        values: 0 100x29
+      - series: replog_committed_id{instance="just-woke"}
+        values: 7x24 8x5
+      - series: replog_consumer_lag_entries{instance="just-woke", consumer="backup:local"}
+        values: 0x24 1x5
+      - series: replog_committed_id{instance="other-consumer"}
+        values: 7 8x29
+      - series: replog_consumer_lag_entries{instance="other-consumer", consumer="mailer"}
+        values: 0 1x29
+      - series: replog_committed_id{instance="dead-and-quiet"}
+        values: 7 8x29
+      - series: replog_consumer_lag_entries{instance="dead-and-quiet", consumer="backup:local"}
+        values: 0 1x29
+      - series: replog_committed_id{instance="too-slow"}
+        values: 0+100x30
+      - series: replog_consumer_lag_entries{instance="too-slow", consumer="backup:local"}
+        values: 0+90x30
+    alert_rule_test:
+      - {eval_time: 14m, alertname: ReplogBackupStale}
+      - eval_time: 30m
+        alertname: ReplogBackupStale
+        exp_alerts:
+          - exp_labels: {instance: dead-and-quiet, consumer: "backup:local", severity: critical}
+            exp_annotations: {summary: "The last good backup of backup:local is over 15 minutes old"}
+          - exp_labels: {instance: too-slow, consumer: "backup:local", severity: critical}
+            exp_annotations: {summary: "The last good backup of backup:local is over 15 minutes old"}

@@ -54,5 +54,5 @@ def test_dashboard_filters_by_cluster_even_when_all_nodes_are_down(tmp_path):
 def test_each_alert_has_a_paragraph_that_says_what_to_do():
     alerts = re.findall(r"- alert: (\w+)", (ROOT / "deploy" / "alerts.yaml").read_text())
     operations = (ROOT / "docs/operations/monitoring.md").read_text()
-    assert len(alerts) == 13
+    assert len(alerts) == 14
     assert re.findall(r"^### (Replog\w+)$", operations, re.MULTILINE) == alerts

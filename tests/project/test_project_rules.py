@@ -112,7 +112,7 @@ MAY_READ_WALL_CLOCK = {
     "replog.node.timeline": "the displayed times of events and statistics",
     "replog.notary.notary": "compares the master's clock with its own, and only warns",
     "replog.notary.store": "the time of a signature",
-    "replog.cli.commands.backup": "when the consumer offsets were saved",
+    "replog.cli.backup_job": "when the consumer offsets were saved, and the last success",
     "replog.notary.proofs": "the last hour for which a checkpoint may exist",
     "replog.notary.verify": "reads no clock: it only formats the time of a signature",
     "replog.observability": "the timestamps of log lines",

@@ -10,6 +10,7 @@ from replog.core.errors import DamagedLogError
 from replog.core.membership import Member, Members
 from replog.core.messages import Batches
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId
+from replog.storage.backup import ListedSegment
 from replog.storage.batches import BatchSpan, iter_batch_spans
 from replog.storage.format import encode_message
 from replog.storage.log import Log
@@ -72,6 +73,19 @@ def append_durably(log, *texts, **given):
     head = append(log, *texts, **given)
     assert log.sync() == head
     return head
+
+
+def extend_backup(backup, log, committed=None):
+    """Copy the committed entries to a backup, as `replog backup` does, and return the backup."""
+    found = log.committed_segments(log.head.last_id if committed is None else EntryId(committed))
+    sizes = {one.first_id: one.end.offset for one in found}
+    listed = [
+        ListedSegment(one.first_id, one.end.head.last_id, one.end.offset, one.end.head.hash.hex())
+        for one in found
+    ]
+    fetch = lambda first, start: log.read_segment(first, start, sizes[first])  # noqa: E731
+    backup.extend(log.log_id, listed, fetch)
+    return backup
 
 
 def list_of_nodes(number, *names):

@@ -13,16 +13,15 @@ from replog.storage.backup import (
     CannotResumeError,
     DirectoryStore,
     DivergedHistoryError,
-    ListedSegment,
 )
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem
 from tests.storage.logs import (
     DIRECTORY,
-    LOG_ID,
     TIME_MS,
     append,
     everything,
+    extend_backup,
     files_of,
     new_log,
     open_log,
@@ -50,16 +49,7 @@ def disk():
 
 
 def run(disk, log, committed=None):
-    """Back up the committed entries, as `replog backup` does."""
-    found = log.committed_segments(log.head.last_id if committed is None else EntryId(committed))
-    sizes = {one.first_id: one.end.offset for one in found}
-    listed = [
-        ListedSegment(one.first_id, one.end.head.last_id, one.end.offset, one.end.head.hash.hex())
-        for one in found
-    ]
-    copy = Backup(DirectoryStore(disk, DIRECTORY))
-    copy.extend(LOG_ID, listed, lambda first, start: log.read_segment(first, start, sizes[first]))
-    return copy
+    return extend_backup(Backup(DirectoryStore(disk, DIRECTORY)), log, committed)
 
 
 def files(disk):

@@ -14,10 +14,12 @@ consumer_table   the table of consumers
 wait_notices     explains which nodes a waiting append still needs
 appending        the parts of `replog append`
 diagnostics      the checks behind `replog doctor`
-metrics_port     the Prometheus endpoint of the mirror and the outbox relay
+metrics_port     the Prometheus endpoint of the mirror, the outbox relay and the backup
 webhook          delivers entries as Standard Webhooks
 single_write     sends each webhook request with one write
-directory_check  the offline check of data directories behind `replog verify`
+backup_job       one round of `replog backup`, and the loop of `--follow`
+backup_location  opens a backup in a directory or in a bucket
+directory_check  the offline check of data directories and backups behind `replog verify`
 proof_check      the check of proofs and exports behind `replog verify --key`
 export_selection the entries that `replog export` includes, and those that it cannot
 """

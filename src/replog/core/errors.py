@@ -55,5 +55,9 @@ class FormatError(StorageError):
     """The data was written in a format that this version does not know; upgrade."""
 
 
+class BucketError(ReplogError):
+    """A request to an S3 bucket failed. It is no OSError, which could be read as a bad block."""
+
+
 class WireError(ReplogError):
     """Bytes received on a link are not a valid protocol message."""

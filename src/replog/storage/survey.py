@@ -5,7 +5,7 @@ This module only reads. `recovery` and `repair` act on the result.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 
@@ -267,6 +267,7 @@ def survey_log(
     log_id: LogId,
     mark: DurableMark | None,
     suspects: AbstractSet[str] = frozenset(),
+    progress: Callable[[SegmentFile], None] = lambda _: None,
 ) -> LogSurvey:
     """Scan the last segment and the `suspects` in full, and quick-check all other segments.
 
@@ -277,6 +278,7 @@ def survey_log(
     log_start = end = _log_start_boundary(disk, files, log_id)
     scans: list[FileScan] = []
     for segment_file in files:
+        progress(segment_file)
         file = disk.open(segment_file.name)
         try:
             run = None

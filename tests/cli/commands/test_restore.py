@@ -16,15 +16,16 @@ from replog.core.errors import StorageError
 from replog.core.types import EntryId, Epoch, LogId
 from replog.node.directory import load_state, lock_directory
 from replog.node.restore_from_backup import restore_backup
-from replog.storage.backup import Backup, DirectoryStore, ListedSegment
+from replog.storage.backup import Backup, DirectoryStore
 from replog.storage.backup_offsets import OffsetSnapshot
 from replog.storage.batches import iter_batch_spans
 from replog.storage.files import PosixFilesystem
+from replog.storage.format import format_time
 from replog.storage.log import Log
 from replog.storage.rewriter import RestorePoint
 from replog.storage.trailers import TrailerFields
 from tests.cli.runner import invoke
-from tests.storage.logs import list_of_nodes
+from tests.storage.logs import extend_backup, list_of_nodes
 
 OLD = LogId("0" * 32)
 BATCHES = [1, 2, 0, 3, 1, 1, 2, 3, 1, 4, 1, 1]
@@ -58,19 +59,7 @@ def original(tmp_path_factory):
             ),
         )
     log.sync()
-    found = log.committed_segments(log.head.last_id)
-    sizes = {one.first_id: one.end.offset for one in found}
-    copy = Backup(DirectoryStore(filesystem, str(directory / "backup")))
-    copy.extend(
-        OLD,
-        [
-            ListedSegment(
-                one.first_id, one.end.head.last_id, one.end.offset, one.end.head.hash.hex()
-            )
-            for one in found
-        ],
-        lambda first, start: log.read_segment(first, start, sizes[first]),
-    )
+    copy = extend_backup(Backup(DirectoryStore(filesystem, str(directory / "backup"))), log)
     copy.store_offsets(OffsetSnapshot(log.head.hash.hex(), BEGAN_MS + 12 * HOUR_MS, []))
     log.close()
     return directory / "backup"
@@ -140,18 +129,46 @@ def test_restore_to_a_time_stops_at_that_time(backup, tmp_path, to_time, last_id
     assert (done.exit_code, done.stdout) == (0, f"{last_id}\n"), done.output
 
 
+def hour(number):
+    return format_time(BEGAN_MS + number * HOUR_MS).decode()
+
+
+@pytest.mark.parametrize("start", range(len(BATCHES)))
+def test_restore_of_a_period_has_its_entries_and_only_their_segments(backup, tmp_path, start):
+    period = ["--from-time", hour(start), "--to-time", hour(start + 1)]
+    done = run("restore", "--from", backup, *period, tmp_path / "data", "--json")
+    result = json.loads(done.stdout)
+
+    first_id = sum(BATCHES[:start]) + 1
+    starts = [int(path.stem) for path in (backup / "segments").iterdir()]
+    assert result["first_id"] == max(each for each in starts if each <= first_id)
+    assert (result["head"]["last_id"], result["warnings"]) == (sum(BATCHES[: start + 2]), [])
+
+
+@pytest.mark.parametrize("corrupt", ["lose", "empty"])
+@pytest.mark.parametrize(("hours", "code"), [((0, 1), 0), ((4, 5), 7), ((10, 11), 0)])
+def test_restore_of_a_period_fails_only_if_damage_touches_it(
+    backup, tmp_path, hours, code, corrupt
+):
+    [path] = [one for one in backup.glob("segments/*") if hour(4).encode() in one.read_bytes()]
+    path.unlink() if corrupt == "lose" else path.write_bytes(b"")
+    period = ["--from-time", hour(hours[0]), "--to-time", hour(hours[1])]
+    done = run("restore", "--from", backup, *period, tmp_path / "data")
+    assert done.exit_code == code, done.output
+
+
 def test_interrupted_restore_is_neither_verified_nor_restored(backup, tmp_path):
     def interrupt(last_id):
         raise KeyboardInterrupt
 
-    partial, end = tmp_path / "partial", verify_directory(str(backup)).head
+    partial, verified = tmp_path / "partial", verify_directory(str(backup))
     with pytest.raises(KeyboardInterrupt):
         restore_backup(
             PosixFilesystem(),
-            str(backup),
+            verified.disk,
             str(partial),
             old_log_id=OLD,
-            end=end,
+            end=verified.head,
             point=RestorePoint(),
             progress=interrupt,
         )
@@ -220,6 +237,9 @@ def test_restore_names_a_damaged_segment_and_offers_the_intact_prefix(
         (["--to-time", "yesterday"], 2, "expected a time"),
         (["--to-time", "2026-11-26T10:00:00"], 2, "expected a time"),
         (["--to-time", "1h", "--to-id", "3"], 2, "one of"),
+        (["--from-time", "2026-11-27"], 3, "which is before --from-time"),
+        (["--from-time", "1h", "--to-time", "2h"], 2, "is after --to-time"),
+        (["--from-time", "yesterday"], 2, "--from-time: got"),
         (["--force"], 2, "--from URL"),
     ],
 )

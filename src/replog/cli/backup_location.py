@@ -1,0 +1,65 @@
+"""Where a backup is: a directory, or `s3://BUCKET/PREFIX`. Only a bucket imports botocore."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from replog.cli.output import ExitCode, fail, reject_url
+from replog.core.text import mask_url_credentials
+
+if TYPE_CHECKING:
+    from replog.storage.backup import BackupStore
+    from replog.storage.backup_view import BackupView
+
+BUCKET_SCHEME: Final = "s3://"
+_BUCKET_URL_PATTERN = re.compile(r"s3://[A-Za-z0-9._-]+(/(?!\.\.?(/|$))[^/?#]+)*")
+_EXPECTED: Final = "a directory or s3://BUCKET/PREFIX"
+
+
+def is_bucket(location: str) -> bool:
+    return location.startswith(BUCKET_SCHEME)
+
+
+def parse_location(text: str) -> str:
+    """Return a directory unchanged, or a bucket without a final slash. Raises: CommandError."""
+    if not is_bucket(text):
+        reject_url(text, _EXPECTED)
+        return text
+    if not _BUCKET_URL_PATTERN.fullmatch(url := text.rstrip("/")):
+        fail(f'got "{mask_url_credentials(text)}", expected {_EXPECTED}', ExitCode.USAGE)
+    return url
+
+
+def sibling_location(location: str, suffix: str) -> str:
+    """Return a place for another backup, in the same bucket or parent directory."""
+    is_whole_bucket = is_bucket(location) and location.count("/") == BUCKET_SCHEME.count("/")
+    return f"{location.rstrip('/')}{'/' if is_whole_bucket else '-'}{suffix}"
+
+
+def open_view(location: str) -> BackupView:
+    """Open a location for reading. Raises: BucketError, CommandError."""
+    if not is_bucket(location):
+        from replog.storage.backup_view import DirectoryView
+
+        return DirectoryView()
+    from replog.storage.bucket import Bucket
+    from replog.storage.bucket_backup import BucketView
+
+    view = BucketView(Bucket(location))
+    if not view.exists(f"{location}/segments"):
+        fail(f"there is no backup in {location}", ExitCode.ENVIRONMENT)
+    return view
+
+
+def open_store(location: str) -> BackupStore:
+    """Open a location for writing. The caller must lock a directory. Raises: BucketError."""
+    if not is_bucket(location):
+        from replog.storage.backup import DirectoryStore
+        from replog.storage.files import PosixFilesystem
+
+        return DirectoryStore(PosixFilesystem(), location)
+    from replog.storage.bucket import Bucket
+    from replog.storage.bucket_backup import BucketStore
+
+    return BucketStore(Bucket(location))

@@ -1,0 +1,101 @@
+"""Backups in a real S3 server."""
+
+from __future__ import annotations
+
+import signal
+import sys
+
+import pytest
+
+from replog import Client
+from replog.testing import free_ports
+from tests.cli.runner import invoke
+from tests.support.cluster import MASTER, S1, ProcessCluster, call, clean_environment
+from tests.support.launching import launch
+from tests.support.seaweedfs import needs_seaweedfs, s3_environment, seaweedfs
+from tests.support.terminal import Terminal
+from tests.support.waiting import DEADLINE_S, wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("seaweedfs"), needs_seaweedfs]
+
+
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory):
+    with seaweedfs(tmp_path_factory.mktemp("s3") / "server") as endpoint:
+        yield s3_environment(endpoint)
+
+
+@pytest.mark.parametrize("failover", [True, False], ids=["failover", "fixed-master"])
+def test_continuous_backup_survives_the_loss_of_its_node(s3, tmp_path, failover):
+    location, output, [port] = f"s3://logs/{tmp_path.name}", tmp_path / "backup.log", free_ports(1)
+    with ProcessCluster(tmp_path, failover=failover) as cluster:
+        cluster.start_all()
+        if failover:
+            cluster.wait_voting()
+        source = cluster.current_master() if failover else S1
+        words = ["backup", location, "--follow", "--every", "0.1", "--track", "offsite"]
+        words += ["--url", cluster.url(source), "--metrics-port", str(port)]
+        backup = launch(words, clean_environment(s3), output)
+        try:
+            with Client(cluster.urls) as client:
+
+                def append_and_wait(*messages):
+                    last_id = max(client.append(text, w=2).id for text in messages)
+                    wait_until(
+                        lambda: [each.handled_id for each in client.consumers()] == [last_id],
+                        "the backup has the entries",
+                        explain=output.read_text,
+                    )
+                    return last_id
+
+                append_and_wait("in a part")
+                append_and_wait(*["seals a segment".ljust(10**6)] * 18)
+                cluster.kill(source)
+                last_id = append_and_wait("from another node")
+            metrics = call("GET", f"http://127.0.0.1:{port}/metrics").text
+            assert "\nreplog_backup_last_success_timestamp_seconds 1" in metrics
+        finally:
+            backup.send_signal(signal.SIGTERM)
+            assert backup.wait(DEADLINE_S) == 0, output.read_text()
+        survivor = next(node for node in cluster.nodes if node != source)
+        assert invoke("verify", location, cluster.node[survivor].data, env=s3).exit_code == 0
+    restored = invoke("restore", "--from", location, tmp_path / "restored", env=s3)
+    assert (restored.exit_code, restored.stdout) == (0, f"{last_id}\n"), restored.output
+    assert "backup:offsite is not restored" in restored.stderr
+
+
+def test_backup_and_restore_show_progress_on_a_terminal(s3, tmp_path):
+    program = "import replog.cli.output as o, replog.__main__ as m"
+    program += "; o.PROGRESS_INTERVAL_S = 0; m.main()"
+
+    def shown(arguments):
+        terminal = Terminal(f"{sys.executable} -c '{program}' {arguments}", tmp_path, **s3)
+        try:
+            terminal.read_until(lambda _: False)
+            return terminal.shown
+        finally:
+            terminal.close()
+
+    with ProcessCluster(tmp_path, secondaries=0) as cluster:
+        url = cluster.start_all().url(MASTER)
+        assert invoke("append", "a", "--url", url).exit_code == 0
+        assert "entry 1 of 1 from" in shown(f"backup s3://logs/progress --url {url}")
+    assert "verifying progress" in shown("restore --from s3://logs/progress restored")
+
+
+@pytest.mark.parametrize(
+    ("location", "changes", "cause"),
+    [
+        ("s3://logs/a", {"AWS_SECRET_ACCESS_KEY": "wrong"}, "SignatureDoesNotMatch"),
+        ("s3://logs/a", {"AWS_ACCESS_KEY_ID": "", "AWS_SECRET_ACCESS_KEY": ""}, "no credentials"),
+        ("s3://logs/a", {"AWS_ENDPOINT_URL_S3": "CLOSED"}, "Could not connect"),
+        ("s3://logs/a", {"AWS_ENDPOINT_URL_S3": "127.0.0.1"}, "Invalid endpoint"),
+        ("s3://absent/a", {}, "NoSuchBucket"),
+        ("s3://logs/empty", {}, "there is no backup"),
+    ],
+)
+def test_unusable_bucket_is_reported_with_its_cause(s3, location, changes, cause):
+    closed = f"http://127.0.0.1:{free_ports(1)[0]}"
+    changes = {name: value.replace("CLOSED", closed) for name, value in changes.items()}
+    result = invoke("verify", location, env=s3 | changes)
+    assert (result.exit_code, cause in result.stderr) == (1, True), result.output
