@@ -59,7 +59,8 @@ class Harness:
         per_case: The number of `unit` in one case.
         run: Runs one case in an empty directory, which is removed if the case passes. The case
             number seeds every choice. A failure raises AssertionError (Violation).
-        quick: Runs a short case that has no bound on wall-clock time, for `--quick`.
+        quick: Runs a short case that has no bound on wall-clock time, for `--quick`. If its
+            checks need the master to stay, it has a fixed one, because a stall causes an election.
         mode_of: Returns the mode in which `run` runs a case.
         minutes: The harness's share of a run that takes an hour.
         needs: The prerequisites of every case.

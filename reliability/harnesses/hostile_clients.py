@@ -17,7 +17,7 @@ from typing import Final
 
 from reliability.clusters import HarnessCluster
 from reliability.convergence import stop_all, wait_equal
-from reliability.harness import Counts, Harness, Violation, mode_of
+from reliability.harness import Counts, Harness, Mode, Violation, mode_of
 from reliability.normal_clients import CLIENTS, RECONNECTING_CLIENTS, AppendResults
 from tests.http.raw import Connection
 from tests.support import scenarios
@@ -98,6 +98,10 @@ SAMPLE: Final = (0, 1)
 
 TIMED: Final = (*4 * ATTACKS, *4 * LATER_ATTACKS)
 """The attacks of the remaining cases. The order is fixed, so that case numbers stay stable."""
+
+
+def attack_mode_of(case: int) -> Mode:
+    return Mode.FIXED if case == SAMPLE[0] else mode_of(case)
 
 
 def _attack_of(case: int) -> tuple[Attack, int]:
@@ -264,7 +268,7 @@ def _attack_a_cluster(case: int, directory: Path) -> _Outcome:
     attack, count = _attack_of(case)
     random = Random(f"hostile {case}")
     directory.mkdir()
-    with HarnessCluster(directory, mode_of(case), has_small_segments=False) as cluster:
+    with HarnessCluster(directory, attack_mode_of(case), has_small_segments=False) as cluster:
         cluster.start_all()
         scenarios.wait_linked(cluster)
         if attack.kind.startswith("stopped-"):
@@ -388,6 +392,7 @@ HARNESSES = (
         cases=len(SAMPLE) + len(TIMED),
         run=run,
         quick=partial(run, 0),
+        mode_of=attack_mode_of,
         minutes=2,
         needs=(Prerequisite("/proc", _lacks_proc),),
     ),

@@ -272,7 +272,7 @@ HARNESSES = (
         cases=10_000 // RETRIES,
         per_case=RETRIES,
         run=run_retries,
-        quick=partial(run_retries, 0),
+        quick=partial(run_retries, 4),
         minutes=2,
     ),
 )

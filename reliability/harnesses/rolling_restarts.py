@@ -163,7 +163,7 @@ HARNESSES = (
         unit="rolling restarts",
         cases=100,
         run=run_restart,
-        quick=partial(run_restart, 2),
+        quick=partial(run_restart, 14),
         minutes=1,
     ),
 )

@@ -94,7 +94,7 @@ HARNESSES = (
         unit="rejoins",
         cases=300,
         run=rejoin,
-        quick=partial(rejoin, 0),
+        quick=partial(rejoin, 24),
         mode_of=rejoin_mode_of,
         minutes=1.5,
     ),

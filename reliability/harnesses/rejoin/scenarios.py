@@ -201,7 +201,7 @@ def wiped(fixture: RejoinFixture) -> None:
     fixture.wait_link(S2, "streaming")
     if url in fixture.holders(entry_id):
         raise Violation(f"R6: an empty disk counts as a copy of entry {entry_id}")
-    if fixture.append(1, w=3, timeout=0.3) != "pending":
+    if fixture.append(1, w=3, timeout=2) != "pending":
         raise Violation("P2: an empty disk was counted")
     fixture.stop(S2)
     with _load(fixture):

@@ -54,8 +54,8 @@ def _cut_short(node: Node, role: str, length: int, client: RecordingClient) -> C
     """Limit the node to writing `length` bytes of a batch, then lift the limit."""
     before = _segment(node)
     _limit(node, len(before) + length)
-    concern = 1 if role == "master" else 3
-    append = client.append([f"of which {length:03} bytes fit"], w=concern, timeout=0.5)
+    concern, timeout = (1, None) if role == "master" else (3, 0.5)
+    append = client.append([f"of which {length:03} bytes fit"], w=concern, timeout=timeout)
     is_complete = append.outcome == "ok"
     if not is_complete:
         wait_until(lambda: _segment(node) == before, "the partial write is rolled back")
