@@ -181,8 +181,8 @@ def print_status(harness: Harness, journal: Journal) -> None:
     units = tested_units(harness, journal)
     modes = ", ".join(f"{count:,} with {mode}" for mode, count in sorted(units.items()))
     failed = f"; failed cases: {journal.failed_cases}" if journal.failed_cases else ""
-    total = f"of {harness.cases * harness.per_case:,} {harness.unit}"
-    print(f"{harness.row:>2}  {harness.name}: {total}, {modes or 'none'}{failed}")
+    total = f"{harness.cases * harness.per_case:,} {harness.unit}"
+    print(f"{harness.row:>2}  {harness.name}: {modes or 'none'}, out of {total}{failed}")
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from random import Random
 
-from reliability.harness import Harness, Mode
+from reliability.harness import NOT_REACHED, Harness, Mode
 from reliability.journal import Journal
 
 FAILOVER_CASES_PER_FIXED = 4
@@ -38,14 +38,20 @@ def due_cases(harness: Harness, journal: Journal, *, allowed_s: float) -> Iterat
     One case of each mode runs however little time there is. A failed case is not repeated, because
     a second result could hide a rare violation.
     """
-    modes = set(map(harness.mode_of, journal.results))
+    results = journal.results
+    all_modes = set(map(harness.mode_of, range(harness.cases)))
+    running: set[int] = set()
     for case in case_order(harness):
-        if case in journal.results:
+        if case in results:
             continue
-        mode = harness.mode_of(case)
-        half_a_case_s = journal.spent_s / max(len(journal.results), 1) / 2
-        if mode not in modes or journal.spent_s + half_a_case_s < allowed_s:
-            modes.add(mode)
-            yield case
-        elif len(modes) == len(set(map(harness.mode_of, range(harness.cases)))):
-            return
+        running -= results.keys()
+        case_s = journal.spent_s / max(len(results), 1)
+        if journal.spent_s + (len(running) + 0.5) * case_s >= allowed_s:
+            reached = (one.case for one in results.values() if NOT_REACHED not in one.counts)
+            missing_modes = all_modes - set(map(harness.mode_of, (*reached, *running)))
+            if not missing_modes:
+                return
+            if harness.mode_of(case) not in missing_modes:
+                continue
+        running.add(case)
+        yield case

@@ -115,6 +115,20 @@ def test_resumed_run_uses_only_the_rest_of_its_time(tmp_path: Path) -> None:
     assert run(70) == [*[Mode.FAILOVER] * 4, Mode.FIXED]
 
 
+def test_case_that_did_not_reach_its_fault_does_not_count_for_its_mode(journal: Journal) -> None:
+    harness = dataclasses.replace(FAKE, cases=10)
+    journal.add(Result(case=4, counts={NOT_REACHED: 1}))
+    assert list(due_cases(harness, journal, allowed_s=0)) == [9]
+
+
+def test_running_cases_count_towards_the_time(tmp_path: Path) -> None:
+    journal = Journal(FAKE, tmp_path)
+    cases = due_cases(FAKE, journal, allowed_s=10)
+    first, _ = next(cases), next(cases)
+    journal.add(Result(case=first, duration_s=5))
+    assert list(cases) == []
+
+
 def test_time_is_divided_by_the_shares_of_the_remaining_harnesses() -> None:
     assert allowance_s([FAKE, dataclasses.replace(FAKE, minutes=3)], left_s=100) == 25
 
