@@ -9,7 +9,6 @@ import pytest
 from replog import AsyncClient, Client, OtherLogError
 from replog.core.types import LogId
 from replog.node.status import Role
-from tests.http.each import each
 from tests.http.entries import append
 from tests.http.fake_node import HEALTH
 from tests.http.server_pool import PooledServer
@@ -25,7 +24,7 @@ def node(request):
         yield server
 
 
-@each(
+@pytest.mark.parametrize(
     ("query", "next_id"),
     [
         ("", 6), ("?from=2&limit=2", 4), ("?from=9", 9), ("?limit=0", 1), ("?last=2", 6),
@@ -59,7 +58,7 @@ CURSOR_POSITIONS = [
 ]
 
 
-@each(("method", "target", "headers"), CURSOR_POSITIONS)
+@pytest.mark.parametrize(("method", "target", "headers"), CURSOR_POSITIONS)
 def test_cursor_is_accepted_wherever_an_id_is_and_refused_by_another_log(
     node, method, target, headers
 ):
@@ -78,7 +77,7 @@ def test_cursor_is_accepted_wherever_an_id_is_and_refused_by_another_log(
         assert f"1-{OWN}" in problem["detail"]
 
 
-@each("location", ["query", "header"])
+@pytest.mark.parametrize("location", ["query", "header"])
 def test_conditional_append_accepts_a_cursor_of_this_log(master, location):
     append(master, "a")
 

@@ -18,7 +18,6 @@ from replog.node.node import start_node
 from replog.node.pending_requests import AppendCommand
 from replog.node.status import Receipt, Role
 from replog.storage.format import encode_message
-from tests.http.each import each
 from tests.http.fake_node import URLS, FakeNode
 from tests.http.schema_check import api_schemas, schema_violations
 from tests.support.waiting import DEADLINE_S
@@ -47,7 +46,7 @@ async def _real(directory):
         await node.stop()
 
 
-for_fake_and_real = each("start", [_fake, _real])
+for_fake_and_real = pytest.mark.parametrize("start", [_fake, _real])
 
 
 @pytest.fixture(autouse=True)

@@ -11,7 +11,6 @@ import pytest
 from replog.http.forwarding import MASTER_CHECK_INTERVAL_S, ForwardedRequest, Forwarder
 from replog.http.peer_client import NoResponseError
 from replog.node.status import Role
-from tests.http.each import each
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -42,7 +41,7 @@ def test_append_and_acks_responses_are_relayed_unchanged(master, secondary):
     assert master.node.append_calls[0] == (2, None)
 
 
-@each(
+@pytest.mark.parametrize(
     ("headers", "status"),
     [
         (JSON, 405),

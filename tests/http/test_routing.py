@@ -2,10 +2,11 @@
 
 import re
 
+import pytest
+
 from replog.http.app import create_app
 from replog.http.routing import Route, RouteTable
 from replog.tokens import Right
-from tests.http.each import each
 from tests.http.fake_node import FakeNode
 
 ROUTES = create_app(FakeNode()).routes
@@ -41,7 +42,7 @@ def test_every_route_requires_the_right_that_the_policy_gives_it():
     assert actual == expected
 
 
-@each(
+@pytest.mark.parametrize(
     ("method", "path", "right"),
     [
         ("GET", "/nothing", Right.MONITOR),

@@ -8,13 +8,12 @@ import pytest
 from replog.http.auth import Access
 from replog.http.problems import HttpError
 from replog.http.server.parser import HeadParser
-from tests.http.each import each
 from tests.http.raw import request_bytes
 
 HELLO = b'{"message":"hello"}'
 
 
-@each("version", ["1.0", "1.1"])
+@pytest.mark.parametrize("version", ["1.0", "1.1"])
 def test_only_http_1_1_clients_get_100_continue(master, version):
     """RFC 9110, section 10.1.1."""
     head = request_bytes("POST", "/logs", HELLO, {"Expect": "100-continue"})[: -len(HELLO)]
@@ -72,10 +71,10 @@ def test_list_of_state_changing_requests_is_complete(master):
     )
 
 
-@each(
+@pytest.mark.parametrize(
     "origin_headers", [{"Origin": "http://a"}, {"Origin": "null"}, {"Sec-Fetch-Site": "cross-site"}]
 )
-@each("path", ["/logs", "/ingest/t", "/members", "/trim", "/consumers/x"])
+@pytest.mark.parametrize("path", ["/logs", "/ingest/t", "/members", "/trim", "/consumers/x"])
 def test_cross_origin_post_without_preflight_is_refused(master, path, origin_headers):
     with master.connect() as connection:
         for kind in SIMPLE:
@@ -84,7 +83,7 @@ def test_cross_origin_post_without_preflight_is_refused(master, path, origin_hea
     assert master.node.lines == []
 
 
-@each("request_line", STATE_CHANGING_REQUESTS)
+@pytest.mark.parametrize("request_line", STATE_CHANGING_REQUESTS)
 def test_cross_origin_preflight_is_not_granted(master, request_line):
     method, path = request_line.split()
     preflight = {
@@ -112,7 +111,7 @@ def test_options_asterisk_succeeds_for_proxy_health_checks(master):
     assert master.request("GET", "*").status == 400
 
 
-@each(
+@pytest.mark.parametrize(
     ("host", "is_own"),
     [
         (b"127.0.0.1:8000", True), (b"[::1]:8000", True), (b"localhost:8000", True),

@@ -42,7 +42,6 @@ from replog.core.messages import (
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, LogRecency, NodeId
 from replog.transport import codec as wire
 from replog.transport.connection import Connection, _fragment_frame
-from tests.http.each import each
 from tests.transport.linking import FakeTransport
 
 counts = st.integers(min_value=0, max_value=2**63 - 1)
@@ -158,7 +157,7 @@ def test_heartbeats_and_acknowledgements_may_overtake_other_frames():
             ]  # fmt: skip
 
 
-@each(
+@pytest.mark.parametrize(
     "frame",
     [
         b"",
@@ -270,7 +269,7 @@ def without_payload(message):
     return Batches(message.epoch, message.after, message.head, message.committed_id, b"")
 
 
-@each("side", SIDES)
+@pytest.mark.parametrize("side", SIDES)
 async def test_corrupt_stream_yields_only_a_prefix_of_the_sent_messages(side):
     messages, codec = list(SIDES[side]), wire.Codec()
     data = b"".join(part for message in messages for part in _fragment_frame(codec.encode(message)))

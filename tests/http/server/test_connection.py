@@ -14,7 +14,6 @@ from replog.http.server import clock, listener
 from replog.http.server.clock import SWEEP_INTERVAL_S
 from replog.http.server.connection import DISCARD_TIMEOUT_S, HttpProtocol
 from replog.http.server.parser import CHUNKS_PER_CALL_MAX
-from tests.http.each import each
 from tests.http.raw import request_bytes
 from tests.http.server_pool import TIMEOUTS
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -51,7 +50,7 @@ def test_stalled_headers_get_408_and_the_connection_closes(master):
         assert connection.is_closed()
 
 
-@each("sent_bytes", [10, 10_000])
+@pytest.mark.parametrize("sent_bytes", [10, 10_000])
 def test_stalled_body_gets_408_and_nothing_is_stored(master, caplog, sent_bytes):
     """The larger part is enough to start the request, which then holds memory."""
     caplog.set_level(logging.INFO, logger="replog.http")
@@ -73,7 +72,9 @@ def test_stalled_body_gets_408_and_nothing_is_stored(master, caplog, sent_bytes)
     assert line.startswith("append refused, nothing stored: The body stopped arriving")
 
 
-@each(("chunk_bytes", "status"), [(1, 408), (TIMEOUTS.body_progress_bytes_min, 200)])
+@pytest.mark.parametrize(
+    ("chunk_bytes", "status"), [(1, 408), (TIMEOUTS.body_progress_bytes_min, 200)]
+)
 def test_only_a_body_that_arrives_fast_enough_extends_its_deadline(master, chunk_bytes, status):
     body = HELLO.ljust(3 * TIMEOUTS.body_progress_bytes_min)
     request = request_bytes("POST", "/logs", body)
@@ -88,7 +89,7 @@ def test_only_a_body_that_arrives_fast_enough_extends_its_deadline(master, chunk
         assert connection.read_response().status == status
 
 
-@each("framing", [b"Content-Length: 1000000000", b"Transfer-Encoding: chunked"])
+@pytest.mark.parametrize("framing", [b"Content-Length: 1000000000", b"Transfer-Encoding: chunked"])
 def test_endless_refused_body_is_discarded_only_briefly(master, framing):
     with master.connect() as connection:
         connection.send(b"POST /nowhere HTTP/1.1\r\nHost: x\r\n%b\r\n\r\n" % framing)
@@ -113,11 +114,14 @@ def test_refused_body_that_never_arrives_closes_its_connection(master):
         assert connection.is_closed()
 
 
-@each(("method", "body"), [("GET", None), ("POST", HELLO), ("POST", HELLO)])
-def test_idle_connection_is_closed_without_a_response(master, method, body):
+@pytest.mark.parametrize(
+    ("method", "body", "count"), [("GET", None, 1), ("POST", HELLO, 1), ("POST", HELLO, 2)]
+)
+def test_idle_connection_is_closed_without_a_response(master, method, body, count):
     """The head of the second append is served from the cache."""
     with master.connect() as connection:
-        assert connection.request(method, "/logs", body).status == 200
+        for _ in range(count):
+            assert connection.request(method, "/logs", body).status == 200
         expire(master, connection, TIMEOUTS.idle_s)
         assert connection.is_closed()
 
@@ -135,7 +139,7 @@ def test_stalled_client_is_disconnected_within_15_seconds_by_default():
         assert seconds + 2 * SWEEP_INTERVAL_S < 15
 
 
-@each("count", [1, 2])
+@pytest.mark.parametrize("count", [1, 2])
 def test_waiting_append_has_no_deadline_even_with_a_pipelined_request(master, count):
     """The pipelined body has arrived, and is only waiting for its turn."""
     master.node.reachable = 1
@@ -193,7 +197,7 @@ def test_trailers_without_end_are_cut_off(master):
             connection.send_repeatedly(b"Trailer: x\r\n" * 1000)
 
 
-@each(
+@pytest.mark.parametrize(
     "garbage",
     [
         b"hello\r\n\r\n",
@@ -218,7 +222,7 @@ def test_invalid_http_gets_an_error_and_the_connection_closes(master, garbage):
     assert len(master.node.lines) == 1
 
 
-@each(
+@pytest.mark.parametrize(
     ("target", "status"),
     [("http://x/logs", 200), ("http://x/logs?from=1", 200), ("http://x", 200), ("http://x?y", 400)],
 )

@@ -15,7 +15,6 @@ from replog.core.errors import ConfigurationError
 from replog.http.app import create_app
 from replog.http.server.listener import listen, listening_port, serve
 from replog.transport.dialer import dial
-from tests.http.each import each
 from tests.http.fake_node import FakeNode
 from tests.http.raw import request_bytes
 from tests.support.tools import needs
@@ -68,7 +67,7 @@ def test_port_in_use_gives_a_one_line_error_with_advice():
     assert "\n" not in text
 
 
-@each("host", ["no.such.host.invalid", "192.0.2.1", "x" * 300, "a..b"])
+@pytest.mark.parametrize("host", ["no.such.host.invalid", "192.0.2.1", "x" * 300, "a..b"])
 def test_foreign_host_gives_a_one_line_error(host):
     with pytest.raises(ConfigurationError) as raised:
         listen(host, 0)
@@ -119,7 +118,7 @@ def test_replication_connection_does_not_delay_server_shutdown(secondary):
     assert secondary.failure is None
 
 
-@each("protocol", ["replog-link/2", "h2c"])
+@pytest.mark.parametrize("protocol", ["replog-link/2", "h2c"])
 def test_replication_request_of_another_version_gets_upgrade_advice(secondary, protocol):
     with secondary.connect() as connection:
         response = connection.request("GET", "/replication", None, {**LINK, "Upgrade": protocol})

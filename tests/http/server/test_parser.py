@@ -14,7 +14,6 @@ from replog.http.server.parser import (
     HeadParser,
     parse_head,
 )
-from tests.http.each import each
 from tests.http.raw import request_bytes
 from tests.support.waiting import wait_until
 
@@ -36,7 +35,7 @@ def test_head_contains_the_target_and_the_body_framing():
     assert not head.awaits_continue
 
 
-@each(
+@pytest.mark.parametrize(
     "host",
     [b"x", b"", b"x:80", b"a.b-c_d:", b"127.0.0.1:8000", b"[::1]", b"[fe80::1]:8000", b"a%20b"],
 )
@@ -44,7 +43,7 @@ def test_a_host_is_a_name_or_an_address_with_or_without_a_port(host):
     assert parse_head(_head(host=b"Host: " + host)).headers == [(b"host", host)]
 
 
-@each(
+@pytest.mark.parametrize(
     ("head", "problem"),
     [
         (_head(host=b""), "bad-request"),
@@ -76,7 +75,7 @@ def test_invalid_head_is_refused(head, problem):
     assert raised.value.problem.kind.name == problem
 
 
-@each(
+@pytest.mark.parametrize(
     ("head", "is_last"),
     [
         (_head(), False),
@@ -101,7 +100,7 @@ def test_repeated_heads_come_from_a_bounded_cache():
 # --- on a connection ---------------------------------------------------------------------------
 
 
-@each("head", [TOO_MANY_HEADERS, TOO_LONG_HEAD, TOO_LONG_HEAD + b"\r\n\r\n"])
+@pytest.mark.parametrize("head", [TOO_MANY_HEADERS, TOO_LONG_HEAD, TOO_LONG_HEAD + b"\r\n\r\n"])
 def test_a_head_that_is_too_large_is_refused(master, head):
     with master.connect() as connection:
         connection.send(head)
@@ -110,8 +109,8 @@ def test_a_head_that_is_too_large_is_refused(master, head):
         assert connection.is_closed()
 
 
-@each("size", [10, 50_000])
-@each("missing", [1, 2, 3, 4, 20])
+@pytest.mark.parametrize("size", [10, 50_000])
+@pytest.mark.parametrize("missing", [1, 2, 3, 4, 20])
 def test_body_is_received_wherever_the_head_is_split(master, missing, size):
     body = b'{"message":"%b"}' % (b"x" * size)
     request = request_bytes("POST", "/logs", body, {"Content-Type": "application/json"})
@@ -171,7 +170,7 @@ def _decode_in_pieces(data, size):
     return body, buffered, chunks.has_ended
 
 
-@each("size", [1, 2, 3, 7, 1000])
+@pytest.mark.parametrize("size", [1, 2, 3, 7, 1000])
 def test_chunked_body_decodes_the_same_wherever_it_is_split(size):
     assert _decode_in_pieces(CHUNKED_BODY + b"GET /", size) == (
         b"hello\r\n world\r\n",
@@ -181,7 +180,7 @@ def test_chunked_body_decodes_the_same_wherever_it_is_split(size):
     assert _decode_in_pieces(CHUNKED_BODY[:-1], size)[2] is False
 
 
-@each(
+@pytest.mark.parametrize(
     "data",
     [
         b"x\r\n",

@@ -2,7 +2,8 @@
 
 import json
 
-from tests.http.each import each
+import pytest
+
 from tests.http.raw import request_bytes
 from tests.support.waiting import wait_until
 
@@ -23,7 +24,9 @@ def _messages(server):
     return [json.loads(line)["message"] for line in server.node.lines]
 
 
-@each(("size", "length"), [(1, 90), (3, 90), (5, 90), (1000, 90_000), (1_000_000, 90_000)])
+@pytest.mark.parametrize(
+    ("size", "length"), [(1, 90), (3, 90), (5, 90), (1000, 90_000), (1_000_000, 90_000)]
+)
 def test_mixed_pipelined_requests_are_served_in_order(master, size, length):
     """Some bodies contain the bytes that end a head. `size` is the size of each write."""
     texts = ["a", "two\r\n\r\nempty\r\n\r\nlines\r\n\r\n", "in\r\n\r\nchunks", "x" * length, "z"]
@@ -87,8 +90,8 @@ def test_a_read_that_offers_an_upgrade_is_answered(master):
     assert master.request("GET", "/logs", None, OFFER).body == b"[]"
 
 
-@each("size", [1, 7, 100_000])
-@each("offer", [OFFER, LINK])
+@pytest.mark.parametrize("size", [1, 7, 100_000])
+@pytest.mark.parametrize("offer", [OFFER, LINK])
 def test_an_append_that_offers_an_upgrade_keeps_its_body(master, size, offer):
     request = request_bytes("POST", "/logs", b'{"message":"x"}', offer)
     with master.connect() as connection:
@@ -99,7 +102,7 @@ def test_an_append_that_offers_an_upgrade_keeps_its_body(master, size, offer):
     assert messages(master) == ["x", "y"]
 
 
-@each("is_apart", [True, False])
+@pytest.mark.parametrize("is_apart", [True, False])
 def test_body_after_a_declined_upgrade_is_never_parsed_as_a_request(master, *, is_apart):
     request = request_bytes("POST", "/logs", INNER, OFFERED_TEXT)
     split = request.index(b"\r\n\r\n") + 4 if is_apart else len(request)
@@ -145,7 +148,7 @@ def test_limits_apply_to_a_body_after_a_declined_upgrade(master):
         assert connection.read_response().problem()["type"] == "/problems/too-large"
 
 
-@each("uses_fast_path", [False, True])
+@pytest.mark.parametrize("uses_fast_path", [False, True])
 def test_pipelined_upgrade_starts_after_the_waiting_append_completes(master, *, uses_fast_path):
     with master.waiting_append(uses_fast_path=uses_fast_path) as connection:
         connection.send(request_bytes("GET", "/replication", None, LINK))

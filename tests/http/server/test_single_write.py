@@ -4,8 +4,9 @@ import sys
 import threading
 from contextlib import contextmanager
 
+import pytest
+
 from replog.http.server.connection import ZERO_COPY_BYTES_MIN
-from tests.http.each import each
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import DEADLINE_S
 
@@ -52,7 +53,7 @@ def test_response_without_a_length_is_chunked():
         assert response.body == b"body"
 
 
-@each("method", ["GET", "HEAD"])
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
 def test_chunks_of_any_length_come_as_they_were_sent(method):
     sizes = (1, ZERO_COPY_BYTES_MIN - 1, ZERO_COPY_BYTES_MIN, 5 * ZERO_COPY_BYTES_MIN)
     bodies = [bytes([number]) * size for number, size in enumerate(sizes)]
@@ -92,7 +93,7 @@ def test_stalled_clients_share_unsent_chunks():
     assert references == [1], "the transport holds the same bytes object, not a copy"
 
 
-@each(
+@pytest.mark.parametrize(
     "headers",
     [
         [(b"content-length", b"3")],

@@ -14,7 +14,6 @@ from replog.core.types import EntryId
 from replog.http.limits import ClientTimeouts
 from replog.http.server.connection import BUDGET_EXEMPT_BYTES
 from replog.storage.format import encode_message, entry_line
-from tests.http.each import each
 from tests.http.raw import request_bytes
 from tests.http.server_pool import TIMEOUTS, PooledServer
 from tests.support.subscribers import Stream, open_stream
@@ -51,7 +50,9 @@ def _expire_unread_response(server):
     wait_until(is_dropped, "the server drops the connection")
 
 
-@each("pipelined", [b"", READ, request_bytes("POST", "/logs", b'{"message":"x"}')])
+@pytest.mark.parametrize(
+    "pipelined", [b"", READ, request_bytes("POST", "/logs", b'{"message":"x"}')]
+)
 def test_unread_response_closes_the_connection_before_any_pipelined_request(master, pipelined):
     with master.connect(receive_buffer=65536) as connection:
         _fill(master)
@@ -61,7 +62,7 @@ def test_unread_response_closes_the_connection_before_any_pipelined_request(mast
         assert len(master.node.lines) == 1
 
 
-@each("target", ["/logs", "/logs/1", "/logs/stream?from=1"])
+@pytest.mark.parametrize("target", ["/logs", "/logs/1", "/logs/stream?from=1"])
 def test_unread_stream_is_aborted_and_frees_its_slot(master, target):
     with master.connect(receive_buffer=65536) as connection:
         _fill(master)
@@ -87,7 +88,7 @@ def test_subscriber_that_keeps_up_is_not_treated_as_stalled(master):
 
 
 @needs_linux
-@each("headers", [{}, {"Connection": "close"}])
+@pytest.mark.parametrize("headers", [{}, {"Connection": "close"}])
 def test_slow_reader_gets_the_complete_response(master, headers):
     """For longer than the timeouts, the server sees the connection as idle or closing."""
     with master.connect(receive_buffer=65536) as connection:

@@ -5,6 +5,8 @@ import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 
+import pytest
+
 from replog.http.routes.administration.cluster import (
     ClusterView,
     NodeView,
@@ -14,7 +16,6 @@ from replog.http.routes.administration.cluster import (
 )
 from replog.node.status import Happening, Role
 from replog.tokens import Right, TokenIdentity
-from tests.http.each import each
 from tests.http.fake_node import TIME
 from tests.http.schema_check import api_schemas, schema_violations
 from tests.support.quiet_server import QuietServer
@@ -59,7 +60,7 @@ def test_cluster_returns_truncated_entries_from_the_end_or_from_an_id(master):
     assert entries(master, "last=3") is None
 
 
-@each("query", ["last=101", "cut=1001", "from=0", "self=2", "after=x", "url=1"])
+@pytest.mark.parametrize("query", ["last=101", "cut=1001", "from=0", "self=2", "after=x", "url=1"])
 def test_invalid_cluster_parameter_is_named_in_the_error(master, query):
     response = master.request("GET", f"/cluster?{query}")
     assert (response.status, response.problem()["parameter"]) == (400, query.partition("=")[0])

@@ -3,8 +3,9 @@
 import json
 from contextlib import contextmanager
 
+import pytest
+
 from replog.http.limits import Limits
-from tests.http.each import each
 from tests.http.fake_node import TIME, URLS
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
@@ -52,7 +53,7 @@ def test_acks_list_the_nodes_that_have_the_entry(master):
     }
 
 
-@each(
+@pytest.mark.parametrize(
     ("query", "required", "is_met"),
     [
         ("", 3, False),
@@ -129,7 +130,7 @@ REFUSED = {
 }
 
 
-@each("expected", REFUSED)
+@pytest.mark.parametrize("expected", REFUSED)
 def test_acks_query_with_invalid_parameters_is_refused(master, expected):
     append(master)
     with master.connect() as connection:
@@ -143,7 +144,7 @@ def test_acks_query_with_invalid_parameters_is_refused(master, expected):
             assert problem.get("committed") == (1 if expected[1] == "unknown-id" else None)
 
 
-@each("master_url", [None, "http://10.0.0.1:8000"])
+@pytest.mark.parametrize("master_url", [None, "http://10.0.0.1:8000"])
 def test_secondary_redirects_acks_queries_to_the_master(secondary, master_url):
     secondary.node.master_url = master_url
     with secondary.connect() as connection:

@@ -17,7 +17,6 @@ from replog.http.routes.append.request import parse_append
 from replog.storage.batches import encode_batch
 from replog.storage.format import KEY_BYTES_MAX, NUMBER_MAX
 from replog.storage.trailers import TrailerFields
-from tests.http.each import each
 
 LIMITS = Limits(message_bytes_max=60, batch_entries_max=5)
 
@@ -37,8 +36,8 @@ def refused(body, *, is_ndjson=False, query=b""):
 # --- valid batches -------------------------------------------------------------------------
 
 
-@each("message", [b'"x"', b"[1]"])
-@each("is_ndjson", [False, True])
+@pytest.mark.parametrize("message", [b'"x"', b"[1]"])
+@pytest.mark.parametrize("is_ndjson", [False, True])
 def test_null_in_an_optional_batch_field_counts_as_absent(message, *, is_ndjson):
     """This also holds for the strict reader, which a backslash tends to select."""
     for other in (b'{"message":"y","key":null}', b'{"message":"\\u0022y"}'):
@@ -138,9 +137,9 @@ BAD_ENTRIES = [
 ]
 
 
-@each("line", [1, 2, 3])
-@each("is_ndjson", [False, True])
-@each(("bad", "name", "expected_text"), BAD_ENTRIES)
+@pytest.mark.parametrize("line", [1, 2, 3])
+@pytest.mark.parametrize("is_ndjson", [False, True])
+@pytest.mark.parametrize(("bad", "name", "expected_text"), BAD_ENTRIES)
 def test_one_invalid_entry_rejects_the_batch_and_is_identified(
     bad, name, expected_text, line, *, is_ndjson
 ):
@@ -154,7 +153,7 @@ def test_one_invalid_entry_rejects_the_batch_and_is_identified(
     assert f"{'line' if is_ndjson else 'entry'} {line}" in problem.detail
 
 
-@each(
+@pytest.mark.parametrize(
     ("body", "expected_text"),
     [
         (b"[]", "without entries"),
@@ -175,12 +174,12 @@ def test_malformed_array_is_refused(body, expected_text):
     assert expected_text in problem.detail
 
 
-@each("body", [b"", b"\n", b" \r\n\t\n"])
+@pytest.mark.parametrize("body", [b"", b"\n", b" \r\n\t\n"])
 def test_lines_without_an_entry_are_refused(body):
     assert "contains no entries" in refused(body, is_ndjson=True).problem.detail
 
 
-@each(
+@pytest.mark.parametrize(
     ("body", "line", "expected_text"),
     [
         (GOOD + b"\n\n" + GOOD, 2, "is empty"),
@@ -200,8 +199,8 @@ def test_a_line_is_exactly_one_object(body, line, expected_text):
     assert expected_text in problem.detail
 
 
-@each("is_ndjson", [False, True])
-@each("entries", [6, 21, 100])
+@pytest.mark.parametrize("is_ndjson", [False, True])
+@pytest.mark.parametrize("entries", [6, 21, 100])
 def test_more_entries_than_the_limit_are_too_large(entries, *, is_ndjson):
     exact = [GOOD] * 5
     body = b"\n".join(exact) if is_ndjson else b"[" + b",".join(exact) + b"]"
@@ -291,15 +290,15 @@ HUGE_ENTRIES = [
 ]
 
 
-@each("is_ndjson", [False, True])
-@each("entry", HUGE_ENTRIES)
+@pytest.mark.parametrize("is_ndjson", [False, True])
+@pytest.mark.parametrize("entry", HUGE_ENTRIES)
 def test_invalid_entry_is_refused_without_building_its_objects(entry, *, is_ndjson):
     """As Python objects, 4 MiB of such JSON need 100 MB and block the event loop for 0.4 s."""
     body = entry if is_ndjson else b"[" + entry + b"]"
     assert _peak_allocation(lambda: refused(body, is_ndjson=is_ndjson)) < 3 * len(body)
 
 
-@each("is_ndjson", [False, True])
+@pytest.mark.parametrize("is_ndjson", [False, True])
 def test_large_json_message_is_read_without_building_its_objects(*, is_ndjson):
     entry = b'{"message":[' + b"{}," * MANY + b"0]}"
     body = entry if is_ndjson else b"[" + entry + b"]"

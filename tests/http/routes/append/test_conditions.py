@@ -3,9 +3,10 @@
 import json
 from dataclasses import dataclass, field
 
+import pytest
+
 from replog.core.effects import RefusalReason, Refused
 from replog.core.types import EntryId
-from tests.http.each import each
 from tests.http.raw import request_bytes
 
 JSON = {"Content-Type": "application/json"}
@@ -58,7 +59,7 @@ KEYS = [
 ]
 
 
-@each(("case", "keys"), KEYS)
+@pytest.mark.parametrize(("case", "keys"), KEYS)
 def test_key_is_accepted_in_body_query_and_header_and_for_a_batch(master, case, keys):
     assert case.send(master).status == 200
     assert master.node.conditions == [(tuple(keys), None)]
@@ -76,7 +77,7 @@ EXPECTED = [
 ]
 
 
-@each(("case", "expect"), EXPECTED)
+@pytest.mark.parametrize(("case", "expect"), EXPECTED)
 def test_expected_id_is_accepted_in_body_query_and_header(master, case, expect):
     assert case.send(master).status == 200
     assert master.node.conditions == [((), expect)]
@@ -86,7 +87,7 @@ def test_expected_id_is_accepted_in_body_query_and_header(master, case, expect):
     assert refused.problem()["last_id"] == len(master.node.lines)
 
 
-@each("value", [7, 10**15 - 1])
+@pytest.mark.parametrize("value", [7, 10**15 - 1])
 def test_failed_condition_returns_412_with_the_last_id(master, value):
     for case in (
         AppendCase(b'{"message":"x","expect":%d}' % value),
@@ -127,7 +128,7 @@ def test_replay_that_waits_for_more_nodes_returns_202_and_is_marked(master):
     assert batch.send(master).headers["idempotency-replayed"] == "true"
 
 
-@each(
+@pytest.mark.parametrize(
     "other",
     [
         AppendCase(b'{"message":"y","key":"k"}'),
@@ -207,7 +208,7 @@ BAD_EXPECTED += [
 ]
 
 
-@each(("case", "name", "expected_text"), BAD_KEYS + BAD_EXPECTED)
+@pytest.mark.parametrize(("case", "name", "expected_text"), BAD_KEYS + BAD_EXPECTED)
 def test_invalid_key_or_condition_is_refused_by_name(master, case, name, expected_text):
     before = list(master.node.lines)
     response = case.send(master)

@@ -9,13 +9,12 @@ import pytest
 from replog.http.limits import Limits
 from replog.node.status import Role
 from tests.http.bad_appends import BAD_APPENDS
-from tests.http.each import each
 from tests.http.raw import request_bytes
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import DEADLINE_S
 
 
-@each("bad", BAD_APPENDS)
+@pytest.mark.parametrize("bad", BAD_APPENDS)
 def test_invalid_append_gets_a_helpful_error_and_has_no_side_effects(master, bad):
     entries = list(master.node.lines)
     with master.connect() as connection:
@@ -27,7 +26,7 @@ def test_invalid_append_gets_a_helpful_error_and_has_no_side_effects(master, bad
         assert after.status == 200
 
 
-@each(
+@pytest.mark.parametrize(
     "headers",
     [
         {},
@@ -44,7 +43,7 @@ def test_json_is_accepted_with_its_own_type_and_with_the_curl_default(master, he
     assert master.request("POST", "/logs", b'{"message":"x"}', headers).status == 200
 
 
-@each("unit", ["a", "é", "😀", "\\u0000", "\\ud83d\\ude00", '\\"'])
+@pytest.mark.parametrize("unit", ["a", "é", "😀", "\\u0000", "\\ud83d\\ude00", '\\"'])
 def test_the_limit_counts_decoded_bytes_and_is_exact(unit):
     size = len(unit.encode()) if not unit.startswith("\\") else {6: 1, 12: 4, 2: 1}[len(unit)]
     with (
@@ -70,7 +69,7 @@ def test_message_of_exactly_one_mebibyte_is_accepted(master):
         assert connection.request("GET", "/logs?limit=0").body == b"[]"
 
 
-@each("is_chunked", [False, True])
+@pytest.mark.parametrize("is_chunked", [False, True])
 def test_oversized_body_is_discarded_and_the_connection_stays_open(*, is_chunked):
     body = b'{"message":"%b"}' % (b"x" * (8 << 20))
     limits = Limits(batch_bytes_max=1 << 20)
@@ -102,7 +101,7 @@ def test_body_too_large_to_discard_gets_an_error_and_closes_the_connection(maste
     assert master.request("GET", "/logs").body == b"[]"
 
 
-@each(
+@pytest.mark.parametrize(
     ("method", "path", "status"),
     [
         ("PUT", "/delay", 413),
@@ -146,8 +145,8 @@ def test_server_sends_no_100_continue_for_an_oversized_body(master):
         _assert_problem(connection.read_response(), 413, "too-large")
 
 
-@each("method", ["PUT", "DELETE", "PATCH", "OPTIONS"])
-@each("role", list(Role))
+@pytest.mark.parametrize("method", ["PUT", "DELETE", "PATCH", "OPTIONS"])
+@pytest.mark.parametrize("role", list(Role))
 def test_other_methods_at_the_log_are_405_with_allow(method, role):
     with PooledServer(role) as server, server.connect() as connection:
         response = connection.request(method, "/logs", b"{}")

@@ -18,7 +18,6 @@ from replog.http.routes.append.decoding import APPEND_FIELDS
 from replog.http.routes.append.options import KEY_HEADER
 from replog.http.routes.append.request import parse_append
 from replog.storage.format import BATCH_BYTES_MAX, KEY_BYTES_MAX
-from tests.http.each import each
 
 LIMITS = Limits(message_bytes_max=200)
 
@@ -40,7 +39,7 @@ def test_a_message_comes_back_as_it_was_sent(text, *, is_ascii):
     assert request == AppendRequest((request.messages[0],))
 
 
-@each("name", [name for name in APPEND_FIELDS if name != "message"])
+@pytest.mark.parametrize("name", [name for name in APPEND_FIELDS if name != "message"])
 def test_null_in_an_optional_field_counts_as_absent(name):
     for message in ('"x"', "[1]"):
         body = f'{{"message":{message},"{name}":null}}'
@@ -106,7 +105,7 @@ def test_any_query_is_accepted_or_raises_a_problem(query):
         _assert_status(error, 400)
 
 
-@each(
+@pytest.mark.parametrize(
     "wrong",
     [
         {"message_bytes_max": 0},
@@ -132,7 +131,9 @@ def _assert_status(error, *statuses):
     assert error.problem.status in statuses, error
 
 
-@each(("sent", "description"), [("-1", "-1"), ('"1"', '"1"'), ("true", "a boolean")])
+@pytest.mark.parametrize(
+    ("sent", "description"), [("-1", "-1"), ('"1"', '"1"'), ("true", "a boolean")]
+)
 def test_the_detail_of_a_bad_timeout_names_what_was_sent(sent, description):
     with pytest.raises(
         HttpError, match=f'The field "timeout" is {description}, and must be a number'
@@ -143,7 +144,7 @@ def test_the_detail_of_a_bad_timeout_names_what_was_sent(sent, description):
 MUST_BE = "must be a whole number from 1 to the number of nodes"
 
 
-@each(
+@pytest.mark.parametrize(
     ("w", "query", "expected_text"),
     [
         ('"2"', b"", f'"w" is "2", and {MUST_BE}, "majority" or "all": 2 without quotes.'),
@@ -166,8 +167,8 @@ LONG = b" " * 65_536
 """White space that pads a body to a large size."""
 
 
-@each("before", [b"", LONG])
-@each(
+@pytest.mark.parametrize("before", [b"", LONG])
+@pytest.mark.parametrize(
     ("body", "name", "expected_text"),
     [
         (b'{"message":["x"],"other":1}', "bad-field", "unknown"),
@@ -196,7 +197,7 @@ def test_large_invalid_body_gets_the_same_error_as_a_small_one(before, body, nam
     assert expected_text in problem.detail
 
 
-@each(
+@pytest.mark.parametrize(
     "body",
     [
         b'{"other":[' + b"{}," * 300_000 + b"0]}",

@@ -4,6 +4,8 @@ import asyncio
 import sys
 from dataclasses import replace
 
+import pytest
+
 from replog.core.effects import InDoubtReason, RefusalReason, Refused
 from replog.core.types import EntryId
 from replog.http.append_request import AppendRequest
@@ -15,7 +17,6 @@ from replog.http.problems import PROBLEMS
 from replog.http.routes.append.route import AppendInProgress, AppendRoute
 from replog.node.pending_requests import NodeFailedError
 from replog.storage.format import encode_message, entry_line
-from tests.http.each import each
 from tests.http.fake_node import FakeNode
 from tests.http.raw import request_bytes
 from tests.http.server_pool import PooledServer
@@ -39,7 +40,7 @@ def test_basic_append_response_matches_byte_for_byte(master):
         )
 
 
-@each(
+@pytest.mark.parametrize(
     ("sent", "stored"),
     [
         (rb'"\"\\\/\b\f\n\r\t"', rb'"\"\\/\b\f\n\r\t"'),
@@ -56,7 +57,7 @@ def test_any_character_is_stored_in_its_canonical_form(master, sent, stored):
     assert master.node.lines == [b'{"id":1,"message":' + stored + b"}\n"]
 
 
-@each(
+@pytest.mark.parametrize(
     ("body", "query", "concern"),
     [
         ('{"message":"x"}', "", None),
@@ -77,7 +78,7 @@ def test_write_concern_accepts_three_spellings_in_body_or_query(master, body, qu
     assert master.node.append_calls == [(concern, None)]
 
 
-@each(
+@pytest.mark.parametrize(
     ("body", "query", "timeout_s"),
     [
         ('{"message":"x","timeout":1.5}', "", 1.5),
@@ -93,7 +94,7 @@ def test_the_timeout_is_given_in_the_body_or_the_query(master, body, query, time
     assert master.node.append_calls == [(None, timeout_s)]
 
 
-@each("timeout", ["0", "0.01", "-0.0"])
+@pytest.mark.parametrize("timeout", ["0", "0.01", "-0.0"])
 def test_append_returns_202_with_acks_when_the_timeout_passes(master, timeout):
     master.node.reachable = 2
     with master.connect() as connection:
@@ -114,8 +115,8 @@ def test_default_timeout_applies_to_appends_without_one():
         assert server.node.append_calls == [(None, 0.0), (None, 0.01)]
 
 
-@each("doubt", [InDoubtReason.DISK_FAILED, InDoubtReason.DISK_HANGS])
-@each(
+@pytest.mark.parametrize("doubt", [InDoubtReason.DISK_FAILED, InDoubtReason.DISK_HANGS])
+@pytest.mark.parametrize(
     ("body", "entries"),
     [(EXAMPLE_BODY, "entry 7 was"), (b'[{"message":"a"},{"message":"b"}]', "entries 7 to 8 were")],
 )
@@ -128,7 +129,7 @@ def test_append_outcome_is_unknown_when_the_disk_fails(master, body, entries, do
     assert f"while {entries} being stored" in str(problem["detail"])
 
 
-@each("reason", list(RefusalReason))
+@pytest.mark.parametrize("reason", list(RefusalReason))
 def test_each_node_refusal_maps_to_its_problem_type(master, reason):
     master.node.refusal = Refused(reason, "what happened, and what to do")
     with master.connect() as connection:
@@ -152,7 +153,7 @@ def test_empty_node_waiting_for_its_master_returns_a_retryable_error(secondary):
     assert (response.status, response.problem()["retryable"]) == (503, True)
 
 
-@each("master_url", [None, "http://10.0.0.1:8000"])
+@pytest.mark.parametrize("master_url", [None, "http://10.0.0.1:8000"])
 def test_a_secondary_refuses_appends_and_names_the_master(secondary, master_url):
     secondary.node.master_url = master_url
     with secondary.connect() as connection:
@@ -219,7 +220,7 @@ def _post_chunked(connection, body, headers, target):
     return _response_without_date(connection)
 
 
-@each(
+@pytest.mark.parametrize(
     ("target", "headers", "body"),
     [
         ("/logs", JSON, HELLO),
@@ -258,7 +259,7 @@ def test_append_response_does_not_depend_on_body_framing(target, headers, body):
     assert stored[0] == stored[1]
 
 
-@each(
+@pytest.mark.parametrize(
     "target",
     ["/logs", "/logs?from=2&limit=1", "/logs?last=2", "/logs?from=4", "/logs?from=9", "/logs?x=1",
      "/logs?limit=0", "/logs?limit=2", "/logs/1", "/logs/3", "/logs/4", "/logs/0", "/logs/x"],
@@ -284,7 +285,7 @@ def test_small_body_arriving_after_its_head_uses_the_fast_path(master):
     assert _begun_appends(master) == 1
 
 
-@each("disconnects", [False, True])
+@pytest.mark.parametrize("disconnects", [False, True])
 async def test_finished_append_releases_its_message(disconnects):
     node = FakeNode()
     request = AppendRequest((HELLO,))

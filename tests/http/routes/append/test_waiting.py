@@ -4,6 +4,8 @@ import asyncio
 import json
 from contextlib import ExitStack
 
+import pytest
+
 from replog.core.effects import RefusalReason, Refused
 from replog.core.types import EntryId
 from replog.http.auth import Access
@@ -12,7 +14,6 @@ from replog.http.limits import Limits
 from replog.http.peer_client import PeerClient
 from replog.http.routes.append.route import AppendRoute
 from replog.storage.format import entry_line
-from tests.http.each import each
 from tests.http.fake_node import FakeNode
 from tests.http.raw import request_bytes
 from tests.http.server_pool import PooledServer
@@ -79,7 +80,7 @@ def test_pipelined_requests_are_answered_in_order(master):
         assert json.loads(connection.read_response().body)["log"]["id"] == 2
 
 
-@each("uses_fast_path", [False, True])
+@pytest.mark.parametrize("uses_fast_path", [False, True])
 def test_garbage_after_a_waiting_append_is_refused_after_its_response(master, *, uses_fast_path):
     with master.waiting_append(uses_fast_path=uses_fast_path) as connection:
         connection.send(b"garbage\r\n\r\n")
@@ -135,7 +136,7 @@ def test_endless_uploads_do_not_block_complete_requests():
             assert large.read_response().status == 200
 
 
-@each("is_chunked", [False, True])
+@pytest.mark.parametrize("is_chunked", [False, True])
 def test_more_request_bytes_than_the_limit_are_refused_before_they_are_stored(*, is_chunked):
     limits = Limits(message_bytes_max=1000, request_bytes_max=71_600)
     assert limits.body_bytes_max <= 71_600
@@ -172,7 +173,7 @@ def test_more_request_bytes_than_the_limit_are_refused_before_they_are_stored(*,
         assert other.append(body).status == 200
 
 
-@each("is_refused", [False, True])
+@pytest.mark.parametrize("is_refused", [False, True])
 async def test_unread_response_does_not_count_as_bytes_in_flight(*, is_refused):
     """Otherwise one client that does not read could get all other appends rejected."""
 

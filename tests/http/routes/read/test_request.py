@@ -17,7 +17,6 @@ from replog.http.routes.read.request import (
     parse_read_headers,
 )
 from replog.node.status import NO_READ_REQUIREMENTS, ReadRequirements
-from tests.http.each import each
 
 
 def _refused(query):
@@ -77,7 +76,7 @@ def test_fraction_of_a_millisecond_is_rounded_up():
     assert _parse_since("9999-12-31T23:59:59-23:59") is not None
 
 
-@each(
+@pytest.mark.parametrize(
     "text",
     [
         "", "now", "2026-11-22T", "2026-11-22T12:00:00", "2026-11-22T12:00", "1795687200",
@@ -95,7 +94,7 @@ def test_invalid_time_is_refused(text):
     assert "2026-11-22T22:10:00Z" in detail
 
 
-@each(
+@pytest.mark.parametrize(
     ("query", "parameter"),
     [
         ("from=0", "from"), ("from=-1", "from"), ("from=1.0", "from"), ("from=", "from"),
@@ -123,7 +122,7 @@ def test_invalid_read_parameter_is_refused_by_name(query, parameter):
     assert parameter in detail
 
 
-@each(
+@pytest.mark.parametrize(
     ("text", "value"),
     [
         ("0", 0.0), ("1.50", 1.5), ("2e2", 200.0), ("2E%2B2", 200.0), ("1e-400", 0.0),
@@ -176,7 +175,7 @@ def test_next_page_link_keeps_the_parameters_that_still_apply():
     assert parse_read(b"last=9&limit=5").next_link(6) == b'<logs?from=6&limit=5>; rel="next"'
 
 
-@each(
+@pytest.mark.parametrize(
     ("query", "is_repeatable"),
     [
         ("limit=5", True), ("from=3&limit=5", True), ("from=3&limit=5&level=master", True),
@@ -200,7 +199,7 @@ def _negotiated_format(accept):
         return error.problem.kind.name
 
 
-@each(
+@pytest.mark.parametrize(
     ("accept", "form"),
     [
         ("*/*", ResponseFormat.JSON), ("", ResponseFormat.JSON),
@@ -221,7 +220,7 @@ def test_accept_selects_the_response_format(accept, form):
     assert _negotiated_format(accept) == form
 
 
-@each(
+@pytest.mark.parametrize(
     ("encoding", "may_gzip"),
     [
         ("", False), ("gzip", True), ("GZIP", True), ("x-gzip", True), ("*", True),
@@ -259,7 +258,7 @@ OFFERED = ("application/json", "application/x-ndjson", "text/event-stream")
 JSON, LINES, EVENTS = OFFERED
 
 
-@each(
+@pytest.mark.parametrize(
     ("accept", "chosen"),
     [
         (None, JSON),

@@ -9,7 +9,6 @@ import pytest
 from replog.core.types import EntryId
 from replog.node.status import ReadRequirements
 from replog.storage.format import encode_message, entry_line
-from tests.http.each import each
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
 
@@ -47,8 +46,8 @@ def ten_entry_server(request, ten_entries):
 # --- selecting entries ---------------------------------------------------------------------
 
 
-@each("last", [0, 1, 3, 10, 11, 10**15 - 1])
-@each("limit", [None, 0, 2, 50])
+@pytest.mark.parametrize("last", [0, 1, 3, 10, 11, 10**15 - 1])
+@pytest.mark.parametrize("limit", [None, 0, 2, 50])
 def test_last_counts_from_the_end(ten_entry_server, ten_entries, last, limit):
     response = get(
         ten_entry_server, f"/logs?last={last}" + ("" if limit is None else f"&limit={limit}")
@@ -62,7 +61,7 @@ def test_last_counts_from_the_end(ten_entry_server, ten_entries, last, limit):
     assert response.headers.get("link") == (link if has_more else None)
 
 
-@each(
+@pytest.mark.parametrize(
     ("since", "first"),
     [
         ("1970-01-01T00:00:00Z", 1), ("1970-01-01T00:00:01Z", 1), ("1970-01-01T00:00:01.001Z", 2),
@@ -92,7 +91,7 @@ def test_one_entry_is_an_object(ten_entry_server, ten_entries):
         assert lines.body == ten_entry_server.node.lines[id - 1]
 
 
-@each("method", ["GET", "HEAD"])
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
 def test_missing_entry_returns_404_with_the_committed_id(ten_entry_server, method):
     response = get(ten_entry_server, "/logs/11", method=method)
     assert response.status == 404
@@ -101,13 +100,15 @@ def test_missing_entry_returns_404_with_the_committed_id(ten_entry_server, metho
         assert (problem["type"], problem["committed"]) == ("/problems/unknown-id", 10)
 
 
-@each("text", ["0", "-1", "x", "1.0", "01", "+1", "%20", "1e3", "9" * 400, "%FF"])
+@pytest.mark.parametrize(
+    "text", ["0", "-1", "x", "1.0", "01", "+1", "%20", "1e3", "9" * 400, "%FF"]
+)
 def test_invalid_entry_id_is_refused(ten_entry_server, text):
     problem = get(ten_entry_server, f"/logs/{text}").problem()
     assert (problem["type"], problem["parameter"]) == ("/problems/bad-parameter", "id")
 
 
-@each("query", ["from=1", "limit=1", "last=1", "wait=1", "level=", "min_id=x"])
+@pytest.mark.parametrize("query", ["from=1", "limit=1", "last=1", "wait=1", "level=", "min_id=x"])
 def test_entry_read_refuses_range_parameters(ten_entry_server, query):
     assert get(ten_entry_server, f"/logs/3?{query}").problem()["type"] == "/problems/bad-parameter"
 
@@ -142,15 +143,15 @@ def test_lag_header_is_omitted_if_the_lag_is_unknown(secondary):
     assert get(secondary, "/logs").headers["log-lag"] == "1.235"
 
 
-@each(
+@pytest.mark.parametrize(
     "target",
     [
         "/logs", "/logs?limit=3", "/logs?from=4&limit=3", "/logs?last=2", "/logs?from=99",
         "/logs?since=1970-01-01T00:00:05Z", "/logs/3", "/logs?limit=0", "/logs?limit=3&wait=0",
     ],
 )  # fmt: skip
-@each("accept", ["application/json", "application/x-ndjson"])
-@each("encoding", ["identity", "gzip"])
+@pytest.mark.parametrize("accept", ["application/json", "application/x-ndjson"])
+@pytest.mark.parametrize("encoding", ["identity", "gzip"])
 def test_head_is_get_without_its_body(ten_entry_server, target, accept, encoding):
     headers = {"Accept": accept, "Accept-Encoding": encoding}
     with ten_entry_server.connect() as connection:
@@ -187,7 +188,9 @@ def test_response_from_memory_equals_the_response_from_disk(master):
 # --- formats -------------------------------------------------------------------------------
 
 
-@each("name", ["application/x-ndjson", "application/jsonl", "application/ndjson"])
+@pytest.mark.parametrize(
+    "name", ["application/x-ndjson", "application/jsonl", "application/ndjson"]
+)
 def test_entries_are_ndjson_if_accept_requests_it(ten_entry_server, name):
     response = get(ten_entry_server, "/logs?from=3", {"Accept": name})
     assert response.headers["content-type"] == "application/x-ndjson"
@@ -196,7 +199,7 @@ def test_entries_are_ndjson_if_accept_requests_it(ten_entry_server, name):
     assert (empty.status, empty.body) == (200, b"")
 
 
-@each("target", ["/logs", "/logs/3", "/logs?from=99"])
+@pytest.mark.parametrize("target", ["/logs", "/logs/3", "/logs?from=99"])
 def test_unsupported_format_returns_406(ten_entry_server, target):
     problem = get(ten_entry_server, target, {"Accept": "text/html"}).problem()
     assert problem["type"] == "/problems/not-acceptable"
@@ -217,9 +220,9 @@ def test_failed_ndjson_read_is_aborted(master):
 # --- gzip ----------------------------------------------------------------------------------
 
 
-@each("in_memory", [0, 1000])
-@each("chunk_entries", [1, 7, 100])
-@each("accept", ["application/json", "application/x-ndjson"])
+@pytest.mark.parametrize("in_memory", [0, 1000])
+@pytest.mark.parametrize("chunk_entries", [1, 7, 100])
+@pytest.mark.parametrize("accept", ["application/json", "application/x-ndjson"])
 def test_gzip_gives_the_same_bytes(master, in_memory, chunk_entries, accept):
     fill(master, 60, text=LONG)
     master.node.in_memory_entries, master.node.chunk_entries = in_memory, chunk_entries
@@ -240,7 +243,7 @@ def test_small_response_is_not_compressed(master):
         assert "content-encoding" not in response.headers
 
 
-@each("failure", ["damage", "early end", "stop"])
+@pytest.mark.parametrize("failure", ["damage", "early end", "stop"])
 def test_aborted_gzip_response_has_no_valid_end(master, failure):
     fill(master, 400, text=LONG)
     if failure == "damage":
@@ -274,8 +277,8 @@ def test_compressing_large_chunks_does_not_block_the_event_loop(master):
 # --- ETags ---------------------------------------------------------------------------------
 
 
-@each("target", ["/logs/3", "/logs?limit=3", "/logs?from=8&limit=3"])
-@each("method", ["GET", "HEAD"])
+@pytest.mark.parametrize("target", ["/logs/3", "/logs?limit=3", "/logs?from=8&limit=3"])
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
 def test_immutable_response_has_an_etag_and_can_return_304(ten_entry_server, target, method):
     first = get(ten_entry_server, target, method=method)
     tag = first.headers["etag"]
@@ -300,7 +303,7 @@ def test_connection_stays_usable_after_304(ten_entry_server):
             assert response.status == 304
 
 
-@each(
+@pytest.mark.parametrize(
     "target",
     [
         "/logs", "/logs?from=3", "/logs?limit=11", "/logs?from=9&limit=3", "/logs?last=3",
@@ -360,7 +363,7 @@ def test_etag_matches_in_any_coding_that_the_client_accepts(master):
 # --- read consistency ----------------------------------------------------------------------
 
 
-@each("path", ["/logs", "/logs/1"])
+@pytest.mark.parametrize("path", ["/logs", "/logs/1"])
 def test_consistency_parameters_reach_the_node(secondary, path):
     fill(secondary, 2)
     for query, freshness in [
@@ -373,7 +376,7 @@ def test_consistency_parameters_reach_the_node(secondary, path):
         assert secondary.node.freshness[-1] == freshness
 
 
-@each("path", ["/logs", "/logs/1"])
+@pytest.mark.parametrize("path", ["/logs", "/logs/1"])
 def test_stale_node_reports_why_it_cannot_serve_the_read(secondary, path):
     fill(secondary, 2)
     problem = get(secondary, f"{path}?min_id=3&level=master").problem()
@@ -421,7 +424,7 @@ LINES = [b'{"id":1,"message":"a"}\n', b'{"id":2,"message":"b"}\n']
 ALL = b"".join(LINES)
 
 
-@each(
+@pytest.mark.parametrize(
     ("byte_range", "start", "stop"),
     [
         ("bytes=5-", 5, 46),
@@ -438,7 +441,7 @@ def test_segment_range_returns_only_those_bytes(master, byte_range, start, stop)
     assert response.headers["content-range"] == f"bytes {start}-{stop - 1}/46"
 
 
-@each(
+@pytest.mark.parametrize(
     "byte_range", ["", "bytes=-", "bytes=9-5", "bytes=1-2,4-5", "lines=1-", "bytes=x-", "bytes=-99"]
 )
 def test_unsupported_range_returns_the_whole_segment(master, byte_range):
@@ -448,7 +451,7 @@ def test_unsupported_range_returns_the_whole_segment(master, byte_range):
     assert "content-range" not in response.headers
 
 
-@each("byte_range", ["bytes=46-", "bytes=-0", "bytes=99-100"])
+@pytest.mark.parametrize("byte_range", ["bytes=46-", "bytes=-0", "bytes=99-100"])
 def test_range_past_the_end_reports_the_segment_size(master, byte_range):
     master.node.lines = LINES
     response = master.request("GET", "/segments/1", None, {"Range": byte_range})
@@ -456,7 +459,7 @@ def test_range_past_the_end_reports_the_segment_size(master, byte_range):
     assert response.headers["content-range"] == "bytes */46"
 
 
-@each("byte_range", ["bytes=5-9", "bytes=99-"])
+@pytest.mark.parametrize("byte_range", ["bytes=5-9", "bytes=99-"])
 def test_head_of_a_segment_ignores_the_range(master, byte_range):
     """Ranges are defined only for GET (RFC 9110, section 14.2)."""
     master.node.lines = LINES

@@ -6,7 +6,6 @@ import pytest
 
 from replog.core.types import EntryId
 from replog.storage.format import encode_message, entry_line
-from tests.http.each import each
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
 
@@ -29,8 +28,8 @@ def test_an_empty_log_is_an_empty_array(secondary):
     assert "log-master" not in response.headers
 
 
-@each("count", [1, 2, 3, 4, 5, 101])
-@each("chunk_entries", [1, 2, 100])
+@pytest.mark.parametrize("count", [1, 2, 3, 4, 5, 101])
+@pytest.mark.parametrize("chunk_entries", [1, 2, 100])
 def test_the_array_holds_every_entry_however_it_is_chunked(master, count, chunk_entries):
     entries = _fill(master, count)
     master.node.chunk_entries = chunk_entries
@@ -42,8 +41,8 @@ def test_the_array_holds_every_entry_however_it_is_chunked(master, count, chunk_
         assert connection.request("GET", "/logs").body == response.body
 
 
-@each("first", [None, 1, 2, 5, 9, 10, 11, 500])
-@each("limit", [None, 0, 1, 2, 3, 9, 10, 11, 10**15 - 1])
+@pytest.mark.parametrize("first", [None, 1, 2, 5, 9, 10, 11, 500])
+@pytest.mark.parametrize("limit", [None, 0, 1, 2, 3, 9, 10, 11, 10**15 - 1])
 def test_from_and_limit_give_a_part_of_the_array(ten_entries, first, limit):
     server, entries = ten_entries
     params = {"from": first, "limit": limit}
@@ -83,7 +82,9 @@ def test_corruption_before_the_first_byte_returns_an_error(master):
         assert json.loads(connection.request("GET", "/logs?from=3").body)[0]["id"] == 3
 
 
-@each("path", ["/logs", "/logs/2", "/logs?since=1999-01-01T00:00:00Z", "/logs?from=1&limit=2"])
+@pytest.mark.parametrize(
+    "path", ["/logs", "/logs/2", "/logs?since=1999-01-01T00:00:00Z", "/logs?from=1&limit=2"]
+)
 def test_temporarily_unreadable_log_is_not_an_internal_error(master, path):
     _fill(master, 5)
     master.node.unreadable = "cannot open 00000000000000000001.ndjson: Too many open files"
@@ -160,7 +161,7 @@ def test_corruption_leaves_an_http_1_0_client_with_invalid_json(master):
         json.loads(body)
 
 
-@each("accept", ["application/json", "application/x-ndjson"])
+@pytest.mark.parametrize("accept", ["application/json", "application/x-ndjson"])
 def test_aborted_http_1_0_response_resets_the_connection(master, accept):
     """Truncated NDJSON is still valid NDJSON, so only a reset can signal the failure."""
     _fill(master, 9)

@@ -9,7 +9,6 @@ import pytest
 from replog.http.limits import Limits
 from replog.http.routes.read import stream as follow
 from replog.node.status import Role
-from tests.http.each import each
 from tests.http.entries import append, make_visible, store
 from tests.http.raw import request_bytes
 from tests.http.server_pool import PooledServer
@@ -70,7 +69,7 @@ def test_last_event_id_overrides_from(master):
         assert stream.ids(3) == [1, 2, 3]
 
 
-@each("before", [0, 2])
+@pytest.mark.parametrize("before", [0, 2])
 def test_browser_disconnected_before_its_first_entry_misses_none(node, before):
     """A browser resumes from the last id it received, even if that came without data."""
     append(node, *"ab"[:before])
@@ -362,7 +361,9 @@ def test_refused_browser_gets_a_retry_delay_and_the_next_id():
             assert again.ids(1) == [3]
 
 
-@each("header_value", ["", "x", "-1", "1.5", "01", "1e3", "1000000000000000", "1,2"])
+@pytest.mark.parametrize(
+    "header_value", ["", "x", "-1", "1.5", "01", "1e3", "1000000000000000", "1,2"]
+)
 def test_invalid_last_event_id_is_refused(master, header_value):
     response = master.request("GET", "/logs/stream", headers={"Last-Event-ID": header_value})
     assert response.status == 400
@@ -370,7 +371,7 @@ def test_invalid_last_event_id_is_refused(master, header_value):
     assert (problem["type"], problem["header"]) == ("/problems/bad-header", "Last-Event-ID")
 
 
-@each(
+@pytest.mark.parametrize(
     ("target", "accept", "status", "name"),
     [
         ("?from=0", "*/*", 400, "bad-parameter"),
@@ -512,7 +513,7 @@ def test_long_polls_count_against_the_subscriber_limit(poll):
             assert b'"id":1' in second.request("GET", "/logs?from=1&wait=300").body
 
 
-@each("wait", ["-1", "x", "301", "nan", ""])
+@pytest.mark.parametrize("wait", ["-1", "x", "301", "nan", ""])
 def test_wait_is_limited_to_300_seconds(master, wait):
     response = master.request("GET", f"/logs?from=1&wait={wait}")
     assert (response.status, response.problem()["parameter"]) == (400, "wait")

@@ -15,7 +15,6 @@ from replog.http.routes.append.route import _authorize_append
 from replog.http.routes.read import stream as follow
 from replog.node import topics as node_topics
 from replog.tokens import Right, TokenIdentity
-from tests.http.each import each
 from tests.http.entries import make_visible, next_entry
 from tests.support.subscribers import Event, Stream
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -46,7 +45,7 @@ def test_condition_on_a_topic_is_split_at_its_last_colon():
     assert (request.expect, request.concern) == ({"a:1:2": 3, "c d": 0}, 1)
 
 
-@each(
+@pytest.mark.parametrize(
     "query",
     [
         b":3",
@@ -68,7 +67,7 @@ def test_invalid_condition_on_a_topic_is_refused(query):
     assert caught.value.problem.kind.name == "bad-parameter"
 
 
-@each(
+@pytest.mark.parametrize(
     ("body", "query", "topics"),
     [
         (b'{"message":"x"}', b"", ()),
@@ -91,7 +90,7 @@ def test_topic_is_accepted_in_the_body_the_query_or_each_entry(body, query, topi
 WRONG = ["", "*", "order-*", "a\n", "\x7f", "\x85", "x" * 256, "ü" * 128]
 
 
-@each("topic", [*WRONG, 17, ["a"], "\ud800"])
+@pytest.mark.parametrize("topic", [*WRONG, 17, ["a"], "\ud800"])
 def test_invalid_topic_is_refused_in_any_position(topic):
     written = json.dumps(topic).encode()
     alone, second = b'{"message":"x","topic":%b}' % written, BATCH % (b',"topic":' + written)
@@ -106,7 +105,7 @@ def test_invalid_topic_is_refused_in_any_position(topic):
         assert caught.value.problem.kind.name == "bad-parameter"
 
 
-@each(
+@pytest.mark.parametrize(
     ("body", "query"),
     [
         (b'{"message":"x","topic":"a"}', b"topic=b"),
