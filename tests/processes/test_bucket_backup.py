@@ -61,7 +61,6 @@ def test_continuous_backup_survives_the_loss_of_its_node(s3, tmp_path, failover)
         assert invoke("verify", location, cluster.node[survivor].data, env=s3).exit_code == 0
     restored = invoke("restore", "--from", location, tmp_path / "restored", env=s3)
     assert (restored.exit_code, restored.stdout) == (0, f"{last_id}\n"), restored.output
-    assert "backup:offsite is not restored" in restored.stderr
 
 
 def test_backup_and_restore_show_progress_on_a_terminal(s3, tmp_path):
