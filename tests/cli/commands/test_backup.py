@@ -42,6 +42,7 @@ def test_backup_has_the_offsets_is_private_and_fails_on_a_damaged_node(tmp_path)
         assert [path for path in paths if path.stat().st_mode & 0o007] == []
 
         next((cluster.master.data / "segments").iterdir()).unlink()
+        call("GET", f"{url}/segments/1")  # Without a read, only the next scrub would notice.
         wait_until(lambda: call("GET", f"{url}/readyz").status_code == 503, "the node is damaged")
         assert invoke("backup", tmp_path / "other", "--url", url).exit_code == 1
 
