@@ -121,11 +121,10 @@ producer.close()
 
 
 FORKED_BY_C_CODE = """
-import ctypes, os, sys, time
+import ctypes, os, sys
 from replog import Client, ClosedError, Producer
-producer = Producer(Client(sys.argv[1]))
-while sys._current_frames()[producer._thread.ident].f_code.co_name != "_wait_for_wakeup":
-    time.sleep(0.001)
+producer = Producer(Client(sys.argv[1]), linger=60)
+producer.append("of the parent")
 child = ctypes.PyDLL(None).fork()
 if not child:
     try:
@@ -138,7 +137,7 @@ producer.close()
 """
 
 
-def test_idle_producer_refuses_an_append_after_a_fork_that_skips_the_hooks_of_python():
+def test_busy_producer_refuses_an_append_after_a_fork_that_skips_the_hooks_of_python():
     with served(FakeCluster()) as url:
         assert run(FORKED_BY_C_CODE, url) == "1\n"
 
@@ -156,6 +155,7 @@ def test_async_producer_refuses_all_calls_in_another_process(monkeypatch):
             producer = AsyncProducer(client)
             with monkeypatch.context() as child:
                 child.setattr(os, "getpid", lambda: -1)
+                child.setattr(producer, "_is_original_process", b"\0")
                 for call in (producer.append("x"), producer.flush(), producer.close()):
                     with pytest.raises(ClosedError, match="create a new producer"):
                         await call
