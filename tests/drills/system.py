@@ -96,7 +96,7 @@ class System:
     def _deploy(self) -> None:
         self.workstation.run("replog init a.example b.example c.example")
         for machine in (self.c, self.b, self.a):
-            machine.systemd.before_next_start = partial(self._configure, machine)
+            machine.systemd.before_next_start = partial(self.configure, machine)
             self.workstation.run(
                 f"ssh root@{machine.name} replog join {machine.name} <cluster.secret"
             )
@@ -104,7 +104,8 @@ class System:
         self.workstation.run(f"ssh root@a.example {create} >admin.env")
         self.wait_caught_up()
 
-    def _configure(self, machine: Machine) -> None:
+    def configure(self, machine: Machine) -> None:
+        """Add the cluster's settings to the file that `replog join` wrote."""
         text = machine.config.read_text() + f"{self._settings}\n"
         machine.config.write_text(text if self.has_failover else text.replace('"new"', '"off"'))
 
