@@ -75,7 +75,13 @@ def erased_leaf(leaf):
 def test_leaves_survive_two_erasures_and_a_restore(salt, count):
     disk, log = new_log()
     texts = ["one", "secret", '{"erased":true}', "secret", *["other"] * (count - 4)]
-    add(log, *texts, salt=salt, topics={"user": (4,), "users": (5,)}, authors=((1, "a"), (3, "b")))
+    add(
+        log,
+        *texts,
+        salt=salt,
+        topics={"user": (4,), "users": (5,), 'é"\\': (2,)},
+        authors=((1, "a"), (3, "b")),
+    )
     add(log, "later", salt=b"")
     before = leaves(disk)
 
@@ -141,11 +147,20 @@ def test_erasing_a_topic_removes_the_errors_of_trimmed_entries_whose_topic_is_un
     assert rewrite(disk, ids=[2])[1].consumers.all["mailer"] == mailer
 
 
-def test_other_text_under_a_stored_hash_gets_its_own_hash():
+@pytest.mark.parametrize(
+    "text",
+    [
+        encode_message('{"erased":true} and refunded'),
+        ERASED_MESSAGE + b',"message":"refunded"',
+        ERASED_MESSAGE + b',"by":"a","message":"refunded"',
+        ERASED_MESSAGE + b',"by":"a\\\\","messag\\u0065":"refunded"',
+    ],
+)
+def test_other_text_under_a_stored_hash_gets_its_own_hash(text):
     disk, log = new_log()
     add(log, "secret")
     [payload] = segments(rewrite(disk, ids=[1])[0])
-    forged = payload.replace(ERASED_MESSAGE, encode_message('{"erased":true} and refunded'))
+    forged = payload.replace(ERASED_MESSAGE, text)
 
     [leaf] = entry_lines_with_metadata(forged, next(iter_batch_spans(forged)), MERKLE_LEAF_FIELDS)
 
