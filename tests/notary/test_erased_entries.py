@@ -10,9 +10,11 @@ from pathlib import Path
 import pytest
 
 from replog import Client
+from replog.notary.merkle import PLACEHOLDER_LEAF
 from replog.storage import erasure
 from replog.storage.format import parse_time
 from tests.cli.runner import invoke
+from tests.http.schema_check import api_schemas, schema_violations
 from tests.support.cluster import MASTER, ProcessCluster, call
 from tests.support.previous_release import extract_previous_release
 from tests.support.waiting import wait_until
@@ -110,6 +112,13 @@ def test_erased_entry_cannot_be_proved(log, notary):
     assert (result.exit_code, result.stderr) == (1, "replog: entry 3 was erased\n")
 
 
+def test_erased_leaf_matches_the_openapi_schema(log):
+    leaf, schemas = call("GET", f"{log.url}/logs/3?with=leaf").json(), api_schemas()
+
+    assert [*leaf] == ["id", "erased"]
+    assert not schema_violations(leaf, schemas["Entry"], schemas)
+
+
 def test_search_finds_the_placeholder_and_not_the_text(log):
     def found(text):
         return [entry["id"] for entry in call("GET", f"{log.url}/logs?contains={text}").json()]
@@ -174,3 +183,17 @@ def test_consent_covers_neither_a_later_erasure_nor_a_changed_entry(tmp_path):
         assert sign(notary, url, "--accept-erased").exit_code == 7
         assert invoke("prove", 3, "--notary", notary, "--url", url).exit_code == 7
         assert invoke("export", tmp_path / "all", "--notary", notary, "--url", url).exit_code == 7
+
+
+@pytest.mark.slow
+def test_notary_refuses_an_erased_entry_with_the_hash_that_matches_any_entry(tmp_path, monkeypatch):
+    with ProcessCluster(tmp_path, secondaries=0).start_all() as cluster:
+        url = cluster.urls[0]
+        with Client(url) as client:
+            client.append("not signed yet")
+        monkeypatch.setattr(erasure, "leaf_hashes", lambda *_: [PLACEHOLDER_LEAF])
+        erase(cluster, "--id", 1)
+
+        result = sign(tmp_path / "notary", url, "--accept-erased")
+
+    assert (result.exit_code, "entry 1 has a forged hash" in result.stderr) == (7, True)
