@@ -1,4 +1,4 @@
-"""Deterministic simulations of a cluster. docs/internals/simulator.md describes the modules."""
+"""Deterministic simulations of a cluster. docs/internals/simulator.md is the introduction."""
 
 import logging
 
