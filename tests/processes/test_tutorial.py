@@ -41,6 +41,8 @@ SERVE_COMMAND = re.compile(r"^\.venv/bin/(replog serve .*)$", re.MULTILINE)
 ENDLESS_COMMAND = re.compile(r"curl -N|replog up")
 WAITING = re.compile(r"^… .*\n", re.MULTILINE)
 """The notice that a command prints after waiting a second on a slow machine."""
+PROGRESS = re.compile(r"\r[^\r\n]*\x1b\[K")
+"""An update of a progress line, which the command erases before it prints its output."""
 CELL_TIMEOUT_S = 90
 
 
@@ -94,7 +96,7 @@ class Notebook:
             status = terminal.process.wait(CELL_TIMEOUT_S)
             assert status == 0, f"{cell.code}{terminal.shown}{self._explain()}"
         terminal.close()
-        return WAITING.sub("", self.to_documented_ports(terminal.shown))
+        return WAITING.sub("", PROGRESS.sub("", self.to_documented_ports(terminal.shown)))
 
     def run_program(self, code: str) -> str:
         """Run Python and return what it printed."""
