@@ -25,8 +25,6 @@ PIDS = Path("/etc/pids")
 
 
 def git(*arguments: str) -> None:
-    if arguments[-1] == "pull":
-        return
     clone = Path(arguments[-1])
     (clone / "requirements").mkdir(parents=True)
     (clone / "requirements" / "setup.sh").touch()

@@ -1,6 +1,7 @@
 """`replog` as it runs on a machine of a drill: with that machine's files, and small segments.
 
 `DRILL_ROOT` is the machine's directory, and `PATCHES` names further `tests.support.patches`.
+`DRILL_SOURCE` is the source of another release, to run that instead of this checkout.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import os
 import pwd
 import sys
 from dataclasses import astuple
+from importlib import import_module
 from pathlib import Path
 
 from replog.cli.provisioning import service
@@ -22,9 +24,23 @@ def main() -> None:
     # The fork server's streams remember whether its own files were seekable, but these are pipes.
     sys.stdin = open(0, closefd=False)  # noqa: SIM115
     sys.stdout, sys.stderr = (open(fd, "w", buffering=1, closefd=False) for fd in (1, 2))  # noqa: SIM115
+    if source := os.environ["DRILL_SOURCE"]:
+        _run_release(source)
+        return
     service.PATHS = NodePaths(*(Path(f"{root}{path}") for path in astuple(service.PATHS)))
     service.UNIT = Path(f"{root}{service.UNIT}")
     service.USER = pwd.getpwuid(os.getuid()).pw_name
     service.check_machine = lambda address: None  # It requires root and an installation in /opt.
     os.environ[patched.VARIABLE] = f"small_segments {os.environ.get(patched.VARIABLE, '')}"
     patched.main()
+
+
+def _run_release(source: str) -> None:
+    """Forget the fork server's `replog`, but keep the libraries, which take long to import."""
+    for name in [name for name in sys.modules if name.partition(".")[0] == "replog"]:
+        del sys.modules[name]
+    sys.path.insert(0, source)
+    import_module("tests.support.patches.small_segments")
+    program = import_module("replog.__main__")
+    assert Path(program.__file__).is_relative_to(source), program.__file__
+    program.main()

@@ -19,6 +19,7 @@ from tests.drills import programs
 from tests.drills.final_check import Ledger, check_system
 from tests.drills.machines import NODE_NAMES, NODE_SERVICE, Machine, Site
 from tests.drills.manual import Procedure
+from tests.drills.previous_deployment import PreviousDeployment
 from tests.drills.programs import Marker, Program, Sent, read_log
 from tests.drills.systemd import read_environment
 from tests.support.cluster import PROBE_TIMEOUT_S, call, responds
@@ -39,6 +40,7 @@ class System:
         failover: If false, `a` is a fixed master.
         disk_size: The size of a tmpfs for each node's data, such as "8m". It requires root.
         settings: The lines that every node gets in its configuration file.
+        deployment: Sets up the cluster in place of `replog init` and `replog join`.
 
     Attributes:
         a, b, c, d, e: The machines. `d` and `e` are spares.
@@ -53,9 +55,11 @@ class System:
         failover: bool = True,
         disk_size: str | None = None,
         settings: str = 'keep_age = "30d"',
+        deployment: PreviousDeployment | None = None,
     ) -> None:
         self.has_failover = failover
         self._settings = settings
+        self._deployment = deployment
         self._disk_size = disk_size
         self.disks: dict[Machine, SmallDisk] = {}
         self.site = Site(directory)
@@ -73,8 +77,16 @@ class System:
                 disk = small_disk(machine.data, size=self._disk_size)
                 self.disks[machine] = self._cleanup.enter_context(disk)
             self._cleanup.enter_context(self.site)
-            self._deploy()
-            self._attach_programs()
+            self._create_programs()
+            if self._deployment is None:
+                self._deploy()
+                self.create_tokens(*self.applications, self.notary)
+                self.backup.install()
+            else:
+                self._deployment.deploy(self, self._settings)
+                self.wait_caught_up()
+            for program in self.programs:
+                program.start()
             self.wait_working()
         except BaseException as error:
             self.__exit__(type(error), error, None)
@@ -109,7 +121,7 @@ class System:
         text = machine.config.read_text() + f"{self._settings}\n"
         machine.config.write_text(text if self.has_failover else text.replace('"new"', '"off"'))
 
-    def _attach_programs(self) -> None:
+    def _create_programs(self) -> None:
         self.writer = programs.Writer(self.workstation)
         self.conditional_writer = programs.ConditionalWriter(self.workstation)
         self.sender = programs.IngestionSender(self.workstation)
@@ -125,10 +137,6 @@ class System:
         self.programs = [*self.applications, self.notary, self.backup]
         for producer in self.producers:
             self._cleanup.callback(producer.stop)
-        self.create_tokens(*self.applications, self.notary)
-        self.backup.install()
-        for program in self.programs:
-            program.start()
 
     # --- acting -----------------------------------------------------------------------------
 

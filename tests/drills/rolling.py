@@ -1,0 +1,22 @@
+"""The manual's restart of one node after the other, on which several procedures build."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from tests.drills.machines import Machine
+from tests.drills.system import System
+
+CLUSTER_CA_FILE = "/var/lib/replog-secrets/ca.pem"
+
+
+def master_last(system: System) -> Iterator[Machine]:
+    """Yield each node, and require that the applications work before the next one."""
+    master = system.master()
+    for machine in sorted(system.nodes, key=lambda one: one is master):
+        yield machine
+        system.wait_working(only=system.applications)
+
+
+def restart_node(system: System, machine: Machine, ca_file: str = CLUSTER_CA_FILE) -> None:
+    system.procedure("upgrade.md", "Restart a node").run(1, on=machine, CA=machine.path(ca_file))
