@@ -4,7 +4,9 @@
 """
 
 import asyncio
+import socket
 import ssl
+import threading
 from base64 import b64encode
 from pathlib import Path
 
@@ -51,6 +53,24 @@ def test_untrusted_server_receives_no_append(untrusted_url, cluster, make_client
             ):
                 client.append("secret")
     assert cluster.requests == []
+
+
+def test_node_that_stops_during_the_handshake_is_not_suspected_of_lacking_tls(make_client):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def close_after_hello():
+            with listener.accept()[0] as connection:
+                listener.close()
+                connection.shutdown(socket.SHUT_WR)
+                while connection.recv(4096):
+                    pass
+
+        threading.Thread(target=close_after_hello, daemon=True).start()
+        with (
+            make_client(f"https://127.0.0.1:{listener.getsockname()[1]}", retry_for=0) as client,
+            pytest.raises(UnreachableError, match="closed the TLS connection"),
+        ):
+            client.append("x")
 
 
 @needs("openssl")
