@@ -43,14 +43,14 @@ def segments(bucket):
     return [disk.read(FileRange(file.name, 0, file.size)) for file in list_segments(disk)]
 
 
-def test_running_backup_only_uploads_and_leaves_no_parts_of_sealed_segments(bucket):
+def test_running_backup_reads_no_segment_and_leaves_no_parts_of_sealed_segments(bucket):
     disk, log = log_of(1)
     backup = back_up(bucket, log)
     for _ in range(20):
         append(log, "more")
         bucket.requests.clear()
         extend_backup(backup, log)
-        assert "get" not in dict(bucket.requests)
+        assert [key for verb, key in bucket.requests if verb == "get"] == ["marks"]
         assert segments(bucket) == [data for _, data in sorted(files_of(disk).items())]
     wait_until(lambda: len({key[:25] for key in bucket.keys("tail/")}) <= 1, "parts are deleted")
 

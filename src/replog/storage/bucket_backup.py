@@ -214,6 +214,8 @@ class BucketStore:
         """The first id of the segment whose stored bytes are all in parts."""
         self._sealed_id: EntryId | None = None
         """The first id of the last sealed segment since the last flush."""
+        marks = self.files.marks
+        self._has_marks = self._view.exists(marks) and self._view.size(marks) > 0
         self._uploads: deque[Future[None]] = deque()
         self._uploaders = ThreadPoolExecutor(TRANSFERS_MAX)
         self._deleter = ThreadPoolExecutor(1)
@@ -252,7 +254,22 @@ class BucketStore:
             self._sealed_id = None
 
     def write_file(self, name: str, data: bytes) -> None:
+        if name == "marks":
+            self._check_not_emptied()
         self._bucket.put(name, data)
+        self._has_marks |= name == "marks"
+
+    def _check_not_emptied(self) -> None:
+        """Fail if `marks` is gone, so that the caller reopens the store and finds what it lacks.
+
+        Safety: otherwise a running backup would go on extending an emptied bucket, and retention
+        would delete the only copies of the earlier entries.
+        """
+        if self._has_marks and self._bucket.get("marks", range(1)) is None:
+            raise BucketError(
+                f"{self._bucket.url}/marks has disappeared, so the backup may have been deleted. "
+                "The next attempt uploads what it lacks, if the log still has it"
+            )
 
     def _wait_for_uploads(self, *, remaining: int) -> None:
         while len(self._uploads) > remaining:
