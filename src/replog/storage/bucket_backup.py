@@ -181,7 +181,7 @@ class BucketView:
     def _download(self, key: str, part: range | None) -> bytes:
         data = self._bucket.get(key, part)
         if data is None or len(data) != (self._sizes[key] if part is None else len(part)):
-            raise BucketError(f"{self._bucket.url}/{key} changed while it was read: try again")
+            raise BucketError(f"{self._bucket.url}/{key} changed while it was read")
         return data
 
 

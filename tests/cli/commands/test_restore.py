@@ -3,7 +3,9 @@
 tests/processes/test_backup.py covers backups of running nodes.
 """
 
+import errno
 import json
+import os
 import re
 import shutil
 from contextlib import closing
@@ -19,7 +21,7 @@ from replog.node.restore_from_backup import restore_backup
 from replog.storage.backup import Backup, DirectoryStore
 from replog.storage.backup_offsets import OffsetSnapshot
 from replog.storage.batches import iter_batch_spans
-from replog.storage.files import PosixFilesystem
+from replog.storage.files import PosixFile, PosixFilesystem
 from replog.storage.format import format_time
 from replog.storage.log import Log
 from replog.storage.rewriter import RestorePoint
@@ -155,6 +157,22 @@ def test_restore_of_a_period_fails_only_if_damage_touches_it(
     period = ["--from-time", hour(hours[0]), "--to-time", hour(hours[1])]
     done = run("restore", "--from", backup, *period, tmp_path / "data")
     assert done.exit_code == code, done.output
+
+
+def test_restore_to_a_full_disk_says_how_to_start_again(backup, tmp_path, monkeypatch):
+    write_at, data = PosixFile.write_at, tmp_path / "data"
+
+    def write_or_fail(file, offset, content):
+        if b"entry 15" in bytes(content):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        write_at(file, offset, content)
+
+    monkeypatch.setattr(PosixFile, "write_at", write_or_fail)
+    done = run("restore", "--from", backup, data)
+
+    assert (done.exit_code, os.strerror(errno.ENOSPC) in done.stderr) == (1, True)
+    assert f"empty {data}, and restore again" in done.stderr
+    assert "automatically" not in done.stderr
 
 
 def test_interrupted_restore_is_neither_verified_nor_restored(backup, tmp_path):
