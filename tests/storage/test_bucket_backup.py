@@ -10,7 +10,7 @@ from replog.core.errors import BucketError
 from replog.storage.backup import Backup, DivergedHistoryError
 from replog.storage.bucket_backup import TRANSFERS_MAX, BucketStore, BucketView
 from replog.storage.files import DataFiles, FileRange
-from replog.storage.survey import list_segments
+from replog.storage.survey import list_segments, survey_log
 from tests.storage.logs import LOG_ID, append, extend_backup, files_of, new_log
 from tests.support.memory_bucket import URL, MemoryBucket
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -67,6 +67,22 @@ def test_open_segment_is_read_from_few_parts_and_uploaded_few_times(bucket):
     assert segments(bucket) == [data]
     assert len([key for _, key in bucket.requests if key.endswith(".part")]) <= 10
     assert sum(len(bucket.objects[key]) for key in bucket.keys("tail/")) < 10 * len(data)
+
+
+def test_verification_keeps_no_index_of_the_batches(bucket, monkeypatch):
+    surveys = []
+
+    def record_survey(*arguments, **options):
+        surveys.append(survey_log(*arguments, **options))
+        return surveys[-1]
+
+    monkeypatch.setattr("replog.storage.segments.INDEX_SPACING_BYTES", 1)
+    monkeypatch.setattr("replog.cli.directory_check.survey_log", record_survey)
+    _, log = log_of(25)
+    back_up(bucket, log)
+
+    assert verified(bucket).head == log.head
+    assert {segment.index.point_after_offset(0) for segment in surveys[0].segments} == {None}
 
 
 def test_backup_is_valid_and_resumes_after_any_failed_upload():

@@ -268,11 +268,15 @@ def survey_log(
     mark: DurableMark | None,
     suspects: AbstractSet[str] = frozenset(),
     progress: Callable[[SegmentFile], None] = lambda _: None,
+    keeps_indexes: bool = True,
 ) -> LogSurvey:
     """Scan the last segment and the `suspects` in full, and quick-check all other segments.
 
     A segment that fails its quick check is also scanned in full. So is the last segment with a
     valid start, because it holds the latest membership.
+
+    Args:
+        keeps_indexes: False frees each segment's sparse index, which takes 0.2% of its size.
     """
     files = list_segments(disk)
     log_start = end = _log_start_boundary(disk, files, log_id)
@@ -291,12 +295,16 @@ def survey_log(
             file.close()
         if scans[-1].runs:
             end = scans[-1].runs[-1].stop
+            if not keeps_indexes and (segment := scans[-1].runs[0].segment) is not None:
+                segment.evict_index()
     result = _chain_runs(files, scans, log_start, mark)
     last = next((run for run in reversed(result.runs) if run.start.offset == 0), None)
     if last is None or last.segment is not None:
         return result
     suspects = {*suspects, last.file.name}
-    return survey_log(disk, log_id=log_id, mark=mark, suspects=suspects)
+    return survey_log(
+        disk, log_id=log_id, mark=mark, suspects=suspects, keeps_indexes=keeps_indexes
+    )
 
 
 def _log_start_boundary(
