@@ -71,6 +71,19 @@ def test_master_moves_to_a_new_address_but_a_copy_cannot_join(cluster: JoinedClu
     assert {row["url"] for row in members(cluster, other.name)} == expected
 
 
+def test_empty_node_is_added_although_it_is_first_in_the_url_list(cluster: JoinedCluster) -> None:
+    a, b, c = cluster.node.values()
+    removal = cluster.run("members", "remove", b.url)
+    assert removal.returncode == 0, removal.stderr
+    b.end(signal.SIGTERM)
+    shutil.rmtree(b.data)
+    b.start()
+    cluster.wait_live("b")
+    wait_until(lambda: cluster.request("b", "GET", "/health").status_code == 200, "b responds")
+    done = cluster.run("members", "add", b.url, "--url", f"{b.url},{a.url},{c.url}")
+    assert done.returncode == 0, done.stderr
+
+
 def test_all_nodes_move_at_once(cluster: JoinedCluster) -> None:
     nodes = list(cluster.node.values())
     for node, port in zip(nodes, free_ports(3), strict=True):

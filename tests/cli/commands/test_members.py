@@ -35,6 +35,15 @@ def test_members_prints_a_row_per_node(node):
     assert "with two voters" in result.stderr
 
 
+def test_members_skips_an_empty_member_while_there_is_no_master(node):
+    with scripted_node() as empty:
+        problem = b'{"type":"/problems/not-ready","status":503,"nodes":[]}'
+        empty.responses = [ScriptedResponse(problem, status=503)]
+        node.responses = [nodes(row(node.url), row(empty.url))]
+        result = node.run("members")
+    assert (result.exit_code, empty.url in result.stdout) == (0, True), result.stderr
+
+
 def test_members_suggests_failover_for_a_fixed_master(node):
     node.responses = [nodes(row("http://a", master=True), number=None)]
     assert "--failover on" in node.run("members").stderr
