@@ -26,7 +26,7 @@ class FakeLog:
     log_id: str = "log"
     role: str = "secondary"
     health: dict[str, object] = field(default_factory=dict)
-    members: Sequence[dict[str, str]] = ()
+    members: Sequence[dict[str, object]] = ()
     consumers: Sequence[dict[str, object]] = ()
     is_unreadable: bool = False
     url: str = ""
