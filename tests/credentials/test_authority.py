@@ -1,6 +1,7 @@
 """A node issues its own certificate, and renews it whenever it is no longer fit for use."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import pytest
 
@@ -54,6 +55,17 @@ def test_unfit_certificate_is_replaced_once(directory, case):
     assert issued != UNFIT[case]
     certificate.reload()
     assert path.read_bytes() == issued
+
+
+@pytest.mark.parametrize("days", [-200, 200])
+def test_certificate_from_a_wrong_clock_is_replaced_at_startup(directory, monkeypatch, days):
+    wrong_now = datetime.now(UTC) + timedelta(days=days)
+    with monkeypatch.context() as patch:
+        patch.setattr("replog.credentials.authority.datetime", Mock(now=lambda _: wrong_now))
+        (directory / "cert.pem").write_bytes(CA.issue(HOSTS))
+    with pytest.raises(ConfigurationError):
+        Certificate(str(directory / "cert.pem"), None)
+    assert load(directory).error is None
 
 
 def test_new_ca_key_takes_effect_on_reload(directory):
