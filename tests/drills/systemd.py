@@ -131,7 +131,9 @@ class Systemd:
             machine.path(f"/var/lib/{name}").mkdir(exist_ok=True)
         environment = dict(self._environment)
         for line in settings["Environment"]:
-            environment.update(word.split("=", 1) for word in shlex.split(machine.translate(line)))
+            # A script that wrote a drop-in file has already translated its paths.
+            assignments = shlex.split(machine.translate(line.replace(str(machine.root), "")))
+            environment.update(word.split("=", 1) for word in assignments)
         for name in settings["EnvironmentFile"]:
             file = machine.path(name.removeprefix("-"))
             if file.exists() or not name.startswith("-"):
