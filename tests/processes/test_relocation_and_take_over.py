@@ -84,6 +84,26 @@ def test_empty_node_is_added_although_it_is_first_in_the_url_list(cluster: Joine
     assert done.returncode == 0, done.stderr
 
 
+def test_doctor_gives_the_command_that_adds_a_moved_secondary(cluster: JoinedCluster) -> None:
+    url = next(row["url"] for row in members(cluster, "a") if not row["master"])
+    [moved] = [node for node in cluster.node.values() if node.url == url]
+    moved.end(signal.SIGTERM)
+    change_port(moved, *free_ports(1))
+    moved.start()
+
+    def only_advice() -> str | None:
+        output = cluster.run("doctor", "--json", "--url", moved.url).stdout
+        match json.loads(output)["findings"] if output else []:
+            case [{"advice": advice}] if "members add" in advice:
+                return advice
+        return None
+
+    advice = wait_until(only_advice, "doctor finds the move", explain=cluster.explain)
+    done = cluster.run(*advice[advice.index("members add") :].split())
+    assert done.returncode == 0, done.stderr
+    cluster.wait_healthy()
+
+
 def test_all_nodes_move_at_once(cluster: JoinedCluster) -> None:
     nodes = list(cluster.node.values())
     for node, port in zip(nodes, free_ports(3), strict=True):
