@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import ssl
 import time
 import uuid
@@ -38,6 +39,7 @@ class System:
 
     Args:
         failover: If false, `a` is a fixed master.
+        is_single: If true, `a` is the only node. It requires `failover=False`.
         disk_size: The size of a tmpfs for each node's data, such as "8m". It requires root.
         settings: The lines that every node gets in its configuration file.
         deployment: Sets up the cluster in place of `replog init` and `replog join`.
@@ -53,11 +55,13 @@ class System:
         directory: Path,
         *,
         failover: bool = True,
+        is_single: bool = False,
         disk_size: str | None = None,
         settings: str = 'keep_age = "30d"',
         deployment: PreviousDeployment | None = None,
     ) -> None:
         self.has_failover = failover
+        self._is_single = is_single
         self._settings = settings
         self._deployment = deployment
         self._disk_size = disk_size
@@ -107,7 +111,7 @@ class System:
 
     def _deploy(self) -> None:
         self.workstation.run("replog init a.example b.example c.example")
-        for machine in (self.c, self.b, self.a):
+        for machine in (self.a,) if self._is_single else (self.c, self.b, self.a):
             machine.systemd.before_next_start = partial(self.configure, machine)
             self.workstation.run(
                 f"ssh root@{machine.name} replog join {machine.name} <cluster.secret"
@@ -119,6 +123,8 @@ class System:
     def configure(self, machine: Machine) -> None:
         """Add the cluster's settings to the file that `replog join` wrote."""
         text = machine.config.read_text() + f"{self._settings}\n"
+        if self._is_single:
+            text = re.sub(r"secondaries = .*\n", "", text)
         machine.config.write_text(text if self.has_failover else text.replace('"new"', '"off"'))
 
     def _create_programs(self) -> None:
@@ -131,7 +137,7 @@ class System:
         self._cleanup.callback(self.consumer.close_receiver)
         self.subscriber = programs.Subscriber(self.workstation)
         self.notary = programs.Notary(self.workstation)
-        self.backup = programs.Backup(self.c)
+        self.backup = programs.Backup(self.a if self._is_single else self.c)
         self.producers = (self.writer, self.conditional_writer, self.sender)
         self.applications = (*self.producers, self.relay, self.consumer, self.subscriber)
         self.programs = [*self.applications, self.notary, self.backup]
