@@ -10,7 +10,6 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from replog.core.consumers import (
-    BACKUP_CONSUMER_PREFIX,
     NO_CONSUMER_CHANGES,
     ConsumerChanges,
     Consumers,
@@ -18,6 +17,7 @@ from replog.core.consumers import (
 )
 from replog.core.membership import Members
 from replog.core.messages import Batches
+from replog.core.text import BACKUP_CONSUMER_PREFIX
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
 from replog.storage.backup_offsets import OffsetSnapshot
 from replog.storage.batches import (
