@@ -88,6 +88,7 @@ def test_error_hierarchy_mirrors_the_problem_types():
         ProblemError,
         RequestError,
         UnavailableError,
+        errors.InvalidNameError,  # The client raises it without asking a node.
     }
 
 
