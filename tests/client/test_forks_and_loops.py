@@ -123,6 +123,7 @@ producer.close()
 FORKED_BY_C_CODE = """
 import ctypes, os, sys
 from replog import Client, ClosedError, Producer
+sys.setswitchinterval(60)  # Otherwise the child can inherit a request to release the GIL.
 producer = Producer(Client(sys.argv[1]), linger=60)
 producer.append("of the parent")
 child = ctypes.PyDLL(None).fork()
@@ -130,7 +131,8 @@ if not child:
     try:
         producer.append("of the child")
     except ClosedError:
-        os._exit(1)
+        producer.finish()  # An error at exit would skip the child's own producers.
+        os._exit(3)
     os._exit(0)
 print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 producer.close()
@@ -139,7 +141,7 @@ producer.close()
 
 def test_busy_producer_refuses_an_append_after_a_fork_that_skips_the_hooks_of_python():
     with served(FakeCluster()) as url:
-        assert run(FORKED_BY_C_CODE, url) == "1\n"
+        assert run(FORKED_BY_C_CODE, url) == "3\n"
 
 
 def test_producer_refuses_all_calls_in_a_forked_process():
