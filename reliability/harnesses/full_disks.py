@@ -162,8 +162,11 @@ class FullDisks:
 
     def _check_available(self) -> None:
         """Check that operations that do not need the full disks still work."""
+        # A full node may apply an earlier trim late, which aborts a read of deleted entries.
+        urls = [self.cluster.url(node) for node in self.cluster.nodes]
+        first_id = max(call("GET", f"{url}/health").json()["first_id"] for url in urls)
         for node in self.cluster.nodes:
-            read = self.client.read(self.cluster.url(node))
+            read = self.client.read(self.cluster.url(node), first=first_id)
             if read.outcome != "ok":
                 raise Violation(
                     f"{node} failed a read while a disk was full: {self.client.last_response}"

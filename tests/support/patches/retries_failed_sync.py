@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
-_fdatasync = os.fdatasync
 
-
-def sync_again(descriptor: int) -> None:
+def sync_again(sync: Callable[[int], None], descriptor: int) -> None:
     """Sync, and retry once after a failure before raising the original error."""
     try:
-        _fdatasync(descriptor)
+        sync(descriptor)
     except OSError:
         with suppress(OSError):
-            _fdatasync(descriptor)
+            sync(descriptor)
         raise
 
 
-os.fdatasync = sync_again  # type: ignore[assignment]
+os.fdatasync = partial(sync_again, os.fdatasync)
+os.fsync = partial(sync_again, os.fsync)
