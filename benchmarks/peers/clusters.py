@@ -7,7 +7,7 @@ import socket
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack, closing
+from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import ClassVar
@@ -16,6 +16,8 @@ import replog
 from benchmarks.peers import HOST, BenchmarkError, programs, protocols
 from benchmarks.peers.processes import Processes
 from benchmarks.peers.programs import Program, Requirement
+from replog.testing import free_ports
+from tests.support.up import port_for_up
 
 REPLOG = Program(Path(sys.executable), replog.__version__)
 CATCH_UP_S = 0.2
@@ -42,8 +44,8 @@ class Cluster(ABC):
         directory.mkdir()
         self.program = program
         self.processes = Processes(directory)
-        ports = _free_ports(6)
-        self._client_ports, self._peer_ports = ports[:3], ports[3:]
+        first = port_for_up()
+        self._client_ports, self._peer_ports = [first, first + 1, first + 2], free_ports(3)
 
     @property
     def label(self) -> str:
@@ -291,17 +293,3 @@ def _http_json(port: int, method: str, path: str) -> dict:
     if response.status != 200:
         raise BenchmarkError(f"{method} {path} returned {response.status}: {body[:300]!r}")
     return json.loads(body)
-
-
-def _free_ports(count: int) -> list[int]:
-    """Return consecutive free ports below the range that outgoing connections use."""
-    for first in range(18_000, 19_000, count):
-        ports = list(range(first, first + count))
-        try:
-            with ExitStack() as stack:
-                for port in ports:
-                    stack.enter_context(socket.socket()).bind((HOST, port))
-        except OSError:
-            continue
-        return ports
-    raise BenchmarkError(f"there are no {count} consecutive free ports from 18000 to 19000")
