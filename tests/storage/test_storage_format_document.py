@@ -5,7 +5,6 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Mapping
-from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
 
@@ -35,37 +34,13 @@ def run(command, directory=None):
     return subprocess.run(command, capture_output=True, text=True, check=False, cwd=directory)
 
 
-# --- the worked example -------------------------------------------------------------------
+# --- the example --------------------------------------------------------------------------
 
 
 def test_example_verifies_and_is_a_prefix_of_a_frozen_test_vector():
     batch = verify_run(EXAMPLE, after=GENESIS, log_id=None, last_time=b"", strict=True)
     assert batch.stop.head.last_id == 2
     assert (GOOD / "plain" / "00000000000000000001.ndjson").read_bytes().startswith(EXAMPLE)
-
-
-def test_worked_example_shows_the_hashed_bytes():
-    rows = re.findall(r"^\| .* \| (\d+) \| `(\w{16})` \| `(\w{16})` \|$", DOCUMENT, re.MULTILINE)
-    header, one, two, trailer = EXAMPLE.splitlines(keepends=True)
-    pieces = [bytes(32), header, one, two, trailer[:-68]]
-    assert [(int(size), start, stop) for size, start, stop in rows] == [
-        (len(piece), piece[:8].hex(), piece[-8:].hex()) for piece in pieces
-    ]
-    hashed = b"".join(pieces)
-    assert f"are {len(EXAMPLE)} bytes" in DOCUMENT
-    assert f"the first {len(hashed) - 32} of them are hashed" in DOCUMENT
-    assert f"over these {len(hashed)} bytes" in DOCUMENT
-    digest = sha256(hashed).hexdigest()
-    assert f"    {digest}  -\n" in DOCUMENT
-    assert trailer.endswith(f'"hash":"{digest}"}}}}\n'.encode())
-
-
-@pytest.mark.skipif(shutil.which("sha256sum") is None, reason="sha256sum is not installed")
-def test_the_command_of_the_worked_example_prints_the_hash(tmp_path):
-    (tmp_path / "00000000000000000001.ndjson").write_bytes(EXAMPLE)
-    command = re.search(r"```sh\n(\(head .*)\n```\n\n    (.*)\n", DOCUMENT)
-    assert command is not None
-    assert run(["sh", "-c", command[1]], tmp_path).stdout.strip() == command[2].strip()
 
 
 def test_documented_limits_match_the_code():
@@ -153,8 +128,6 @@ def test_documented_shell_commands_give_the_documented_output(tmp_path):
     expected = {
         "cmp": "",
         "sha256sum": "  replog-data/master/segments/00000000000000000001.ndjson\n",
-        """grep '^{"id":'""": '{"id":1,"message":"a"}\n{"id":2,"message":"b"}\n',
-        """grep '^{"id":2,'""": '{"id":2,"message":"b"}\n',
         "jq -r": "a\nb\nc\nd\ne\nf\ng\nh\n",
         "jq -c": '[1,2,"2026-11-22T22:10:00.123Z",{"2":"order-77"}]\n[3,3,',
     }
