@@ -162,7 +162,7 @@ def test_timeout_applies_to_connect_read_and_write():
 
     with Client(A, transport=httpx2.MockTransport(response)) as client:
         run_blocking(
-            client.connections.ask(NodeRequest(A, Request("POST", "/logs", body=b"x"), 3.0))
+            client.connections.fetch(NodeRequest(A, Request("POST", "/logs", body=b"x"), 3.0))
         )
     assert times == [{"connect": 3.0, "read": 3.0, "write": 3.0, "pool": None}]
 

@@ -32,7 +32,7 @@ def parse_location(text: str) -> str:
 
 
 def sibling_location(location: str, suffix: str) -> str:
-    """Return a place for another backup, in the same bucket or parent directory."""
+    """Return a location for another backup, in the same bucket or parent directory."""
     is_whole_bucket = is_bucket(location) and location.count("/") == BUCKET_SCHEME.count("/")
     return f"{location.rstrip('/')}{'/' if is_whole_bucket else '-'}{suffix}"
 

@@ -76,7 +76,7 @@ class ReadAhead:
         self._last_page_at = -inf
         self._failed_urls: set[str] = set()
 
-    async def ask(
+    async def fetch(
         self, call: NodeRequest, stream_request: Request | None
     ) -> NodeResponse | TransportFailure:
         """Return the next page, from a stream if possible, or else as the response to `call`.
@@ -96,7 +96,7 @@ class ReadAhead:
                 outcome = None
         if outcome is None or not _is_page(outcome):
             await self.aclose()
-        outcome = outcome or await self._transport.ask(call)
+        outcome = outcome or await self._transport.fetch(call)
         self._last_url, self._last_page_at = call.url if _is_page(outcome) else None, clock()
         return outcome
 

@@ -17,8 +17,8 @@ from replog.client.wire import (
     TransportFailure,
 )
 
-Ask = Callable[[NodeRequest], Awaitable[NodeResponse | TransportFailure]]
-"""The type of `Transport.ask`."""
+Fetch = Callable[[NodeRequest], Awaitable[NodeResponse | TransportFailure]]
+"""The type of `Transport.fetch`."""
 
 
 class ByteStream(Protocol):
@@ -39,10 +39,10 @@ class ByteStream(Protocol):
 class Transport(Protocol):
     """The client's access to the network, the clock and randomness. Tests substitute their own.
 
-    `ask` and `open` raise ClosedError once the client is closed.
+    `fetch` and `open` raise ClosedError once the client is closed.
     """
 
-    async def ask(self, call: NodeRequest) -> NodeResponse | TransportFailure: ...
+    async def fetch(self, call: NodeRequest) -> NodeResponse | TransportFailure: ...
 
     async def open(self, call: NodeRequest) -> ByteStream | NodeResponse | TransportFailure:
         """Return a stream if the status is 200, and otherwise the response or the failure."""
