@@ -1,4 +1,4 @@
-"""Append throughput and latency at `w=all`, with fdatasync on every node.
+"""Append throughput and latency at `w=majority`, on three nodes with failover.
 
 The rounds cycle through the client counts, so that a slow period affects all of them.
 """
@@ -12,7 +12,7 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.load import Round, append_for
-from benchmarks.nodes import benchmark_cluster
+from benchmarks.nodes import running_cluster
 from benchmarks.report import Summary, summarize, table
 from tests.support.cluster import ProcessCluster
 from tests.support.connection import append_request
@@ -49,7 +49,7 @@ class AppendReport:
         ]
         header = ["clients", "appends/s", "p50 ms", "p99 ms"]
         appends = table(
-            f"Appends of {len(MESSAGE)} bytes, three nodes, w=all, fdatasync on each", header, rows
+            f"Appends of {len(MESSAGE)} bytes, three nodes, failover, w=majority", header, rows
         )
         return appends + memory_table(
             f"Resident memory, MB, before and after these {self.entries:,} appends",
@@ -72,8 +72,7 @@ def measure_appends(
 ) -> AppendReport:
     request = append_request(MESSAGE)
     results: dict[int, list[Round]] = {count: [] for count in clients}
-    with benchmark_cluster(directory) as cluster:
-        cluster.start_all()
+    with running_cluster(directory) as cluster:
         port = cluster.master.port
         before = memory_mb(cluster)
 

@@ -139,7 +139,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     with (
         tempfile.TemporaryDirectory(prefix="replog-bench-") as name,
         Network() as network,
-        benchmark_cluster(Path(name), failover=True) as cluster,
+        benchmark_cluster(Path(name)) as cluster,
     ):
         proxies = route(cluster, network) if options.failure == PARTITION else {}
         cluster.start_all().wait_voting()

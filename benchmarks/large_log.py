@@ -16,7 +16,7 @@ from pathlib import Path
 
 from benchmarks.appends import memory_mb, memory_table
 from benchmarks.load import read_all
-from benchmarks.nodes import benchmark_cluster
+from benchmarks.nodes import benchmark_cluster, check_master_unchanged, running_cluster
 from benchmarks.report import Summary, summarize, table
 from replog.core.messages import Batches
 from replog.core.topics import add_topics
@@ -28,7 +28,7 @@ from replog.storage.files import PosixFilesystem
 from replog.storage.format import encode_message, header_line
 from replog.storage.log import SEGMENT_BYTES_MAX
 from replog.storage.trailers import SALT_BYTES, TrailerFields
-from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster
+from tests.support.cluster import MASTER, S1, S2, Node
 
 DEADLINE_S = 120.0
 
@@ -48,8 +48,7 @@ class LargeReport:
     read_mb_per_second: Summary
     read_secondary_mb_per_second: Summary
     catch_up_mb_per_second: Summary
-    restart_master_s: Summary
-    restart_secondary_s: Summary
+    restart_s: Summary
     memory_mb_before: dict[str, float]
     memory_mb_after: dict[str, float]
 
@@ -58,8 +57,7 @@ class LargeReport:
             ["GET /logs at the master, MB/s of response", self.read_mb_per_second.text()],
             ["GET /logs at a secondary, MB/s", self.read_secondary_mb_per_second.text()],
             ["catch-up of an empty secondary, MB/s of log", self.catch_up_mb_per_second.text()],
-            ["restart of the master, s until /readyz", self.restart_master_s.text(2)],
-            ["restart of a secondary, s until /livez", self.restart_secondary_s.text(2)],
+            ["restart of a secondary, s until /readyz", self.restart_s.text(2)],
         ]
         kind = "one entry" if self.batch_entries == 1 else f"{self.batch_entries:,} entries"
         title = f"A log of {self.entries:,} entries in batches of {kind}, {self.log_mb:,.0f} MB"
@@ -188,34 +186,31 @@ def catch_up(node: Node, *, entries: int, poll_interval_s: float = 0.005) -> flo
 def measure_large(
     directory: Path, *, entries: int, batch_entries: int, rounds: int, message: str
 ) -> LargeReport:
+    memory_before = memory_of_empty_nodes(directory / "empty")
     with benchmark_cluster(directory) as cluster:
         master, first, second = (cluster.node[name] for name in (MASTER, S1, S2))
-        memory_before = memory_of_empty_nodes(cluster)
-        cluster.empty(MASTER)
         fill_started = time.perf_counter()
         fill(master.data, entries=entries, batch_entries=batch_entries, message=message)
         fill_s = time.perf_counter() - fill_started
         log_mb = sum(path.stat().st_size for path in master.segment_files()) / 1e6
 
-        restarts_master = [start(master, until="/readyz")]
+        start(master, until="/livez")
         catch_ups = []
         for _ in range(max(1, rounds - 1)):
-            if first.data.exists():
-                if first.is_running:
-                    first.end(signal.SIGTERM)
+            if first.is_running:
+                first.end(signal.SIGTERM)
                 cluster.empty(S1)
             catch_ups.append(log_mb * catch_up(first, entries=entries))
-        cluster.empty(S2)
         catch_ups.append(log_mb * catch_up(second, entries=entries))
+        cluster.wait_voting()
         reads = [read_all("127.0.0.1", master.port) for _ in range(rounds)]
         reads_secondary = [read_all("127.0.0.1", first.port) for _ in range(rounds)]
         after = memory_mb(cluster)
-        restarts_secondary = []
+        check_master_unchanged(cluster)
+        restarts = []
         for _ in range(rounds):
-            master.end(signal.SIGTERM)
-            restarts_master.append(start(master, until="/readyz"))
             first.end(signal.SIGTERM)
-            restarts_secondary.append(start(first, until="/livez"))
+            restarts.append(start(first, until="/readyz"))
     return LargeReport(
         entries=entries,
         batch_entries=batch_entries,
@@ -226,17 +221,14 @@ def measure_large(
             [read.megabytes_per_second for read in reads_secondary]
         ),
         catch_up_mb_per_second=summarize(catch_ups),
-        restart_master_s=summarize(restarts_master),
-        restart_secondary_s=summarize(restarts_secondary),
+        restart_s=summarize(restarts),
         memory_mb_before=memory_before,
         memory_mb_after=after,
     )
 
 
-def memory_of_empty_nodes(cluster: ProcessCluster) -> dict[str, float]:
-    """Start the cluster on empty directories, measure its memory and stop it."""
-    cluster.start_all()
-    memory = memory_mb(cluster)
-    for name in cluster.nodes:
-        cluster.stop(name)
-    return memory
+def memory_of_empty_nodes(directory: Path) -> dict[str, float]:
+    """Start a cluster in the new `directory`, measure its memory and stop it."""
+    directory.mkdir()
+    with running_cluster(directory) as cluster:
+        return memory_mb(cluster)

@@ -20,14 +20,17 @@ import httpx2
 
 from benchmarks.appends import MESSAGE
 from benchmarks.large_log import DEADLINE_S, start
+from benchmarks.load import read_all
 from benchmarks.nodes import benchmark_cluster
 from benchmarks.report import table
-from benchmarks.scaling import start_filled
+from benchmarks.scaling import Workload, start_filled
 from tests.support.certificates import Authority
 from tests.support.cluster import UNUSED_TLS, Node
 from tests.support.waiting import wait_until
 
 LARGE_MESSAGE = "x" * 500_000
+FULL_CACHES_FACTOR = 20
+"""Filling the caches takes millions of entries, so that scenario has a longer log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,10 +115,13 @@ def _stalled(node: Node, size: Size, *, has_topics: bool, has_tls: bool = False)
             _call(node, "POST", "/logs", tls, entries[first : first + 10]).raise_for_status()
 
 
-def _topic_read(node: Node, size: Size) -> None:
-    """One client reads half of a log with batches of 10,000 entries by topic."""
-    start_filled(node, size.entries * size.factor, 10_000)
-    _call(node, "GET", "/logs?topic=busy&with=time", None).raise_for_status()
+def _full_caches(node: Node, size: Size) -> None:
+    """One client retries appends and reads topics, on a long log with batches of 10,000 entries."""
+    entries = FULL_CACHES_FACTOR * size.entries * size.factor
+    start_filled(node, entries, 10_000)
+    Workload(node, node.data.parent, entries, 10_000).retry(1)
+    for topic in ("busy", "rare"):
+        read_all(node.host, node.port, f"/logs?topic={topic}&with=time")
 
 
 SCENARIOS: dict[str, Callable[[Node, Size], object]] = {
@@ -125,7 +131,7 @@ SCENARIOS: dict[str, Callable[[Node, Size], object]] = {
     "stalled subscribers of the log, TLS": partial(_stalled, has_topics=False, has_tls=True),
     "stalled subscribers of topics": partial(_stalled, has_topics=True),
     "stalled subscribers of topics, TLS": partial(_stalled, has_topics=True, has_tls=True),
-    "a topic read from large batches": _topic_read,
+    "full caches of topics and keys": _full_caches,
 }
 
 

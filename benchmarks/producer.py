@@ -1,4 +1,4 @@
-"""Entries per second through a `Producer` of the Python client, at `w=all`.
+"""Entries per second through a `Producer` of the Python client, at `w=majority`.
 
 The client's CPU time is reported too, because it shares the machine with the nodes.
 """
@@ -9,7 +9,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.nodes import benchmark_cluster
+from benchmarks.nodes import running_cluster
 from benchmarks.report import Summary, summarize, table
 from replog.client import Client, Producer
 
@@ -34,7 +34,7 @@ class ProducerReport:
         ]
         title = (
             f"A producer, {self.entries:,} entries of {self.message_bytes} bytes per round, "
-            "three nodes, w=all, fdatasync on each"
+            "three nodes, failover, w=majority"
         )
         return table(title, ["", "median (spread)"], rows)
 
@@ -48,12 +48,10 @@ class ProducerRound:
 
 
 def measure_producer(directory: Path, *, entries: int, rounds: int, message: str) -> ProducerReport:
-    with benchmark_cluster(directory) as cluster:
-        cluster.start_all()
-        with Client([cluster.url(node) for node in cluster.nodes]) as client:
-            client.append(message, w="all")  # connect and discover the master first
-            produce(client, entries // 4, message)
-            results = [produce(client, entries, message) for _ in range(rounds)]
+    with running_cluster(directory) as cluster, Client(cluster.urls) as client:
+        client.append(message)  # connect and discover the master first
+        produce(client, entries // 4, message)
+        results = [produce(client, entries, message) for _ in range(rounds)]
     return ProducerReport(
         entries=entries,
         message_bytes=len(message.encode()),
@@ -63,9 +61,9 @@ def measure_producer(directory: Path, *, entries: int, rounds: int, message: str
 
 
 def produce(client: Client, entries: int, message: str) -> ProducerRound:
-    """Append, and wait until the last entry is stored on all nodes."""
+    """Append, and wait until the last entry is acknowledged."""
     started, cpu_before = time.perf_counter(), time.process_time()
-    with Producer(client, w="all") as producer:
+    with Producer(client) as producer:
         for _ in range(entries):
             producer.append(message)
     return ProducerRound(time.perf_counter() - started, time.process_time() - cpu_before)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.nodes import benchmark_cluster
+from benchmarks.nodes import running_cluster
 from benchmarks.report import Summary, summarize, table
 from benchmarks.subscriber_load import Arrival, SubscriberLoad
 from tests.support.connection import append_request, content_length
@@ -24,7 +24,7 @@ CLIENTS = 4
 
 @dataclass(frozen=True, slots=True)
 class SubscriberReport:
-    """The results for `subscribers` subscribers at `rate` appends per second (`w=all`)."""
+    """The results for `subscribers` subscribers at `rate` appends per second."""
 
     subscribers: int
     rate: float
@@ -126,8 +126,7 @@ def measure_subscribers(
     subscribed: list[list[float]] = []
     delays: list[_Delays] = []
     memory_mb = 0.0
-    with benchmark_cluster(directory) as cluster:
-        cluster.start_all()
+    with running_cluster(directory) as cluster:
         port = cluster.master.port
 
         def run_round(duration_s: float) -> PacedAppends:

@@ -2,7 +2,8 @@
 
 `--failover-both` enables failover in both versions, at w=majority. The other variants change this
 version only: `--failover` compares elected masters with a fixed master, `--tokens` compares a
-cluster that requires tokens with an open one, and `--tls` compares HTTPS with HTTP.
+cluster that requires tokens with an open one, and `--tls` compares HTTPS with HTTP. These two
+use failover on both sides.
 
 Both clusters keep running, each from its own sources, and are loaded alternately for half a second,
 so that machine noise affects both equally. Each ratio is the median over all pairs, with its
@@ -28,12 +29,13 @@ import msgspec
 import uvloop
 from msgspec import structs
 
+from benchmarks import nodes
 from benchmarks.appends import MESSAGE
 from benchmarks.load import HttpExchange, closed_loop
 from benchmarks.report import table
 from replog import Client, NodeStatus
 from replog.tokens import add_token
-from tests.support.certificates import Authority, EncryptedCluster
+from tests.support.certificates import Authority
 from tests.support.connection import append_request
 
 THIS_CHECKOUT = Path(__file__).parent.parent
@@ -125,13 +127,13 @@ def start_cluster(checkout: Path, *options: str) -> Iterator[RunningCluster]:
 
 
 @contextmanager
-def start_with_tokens() -> Iterator[RunningCluster]:
+def start_with_tokens(*options: str) -> Iterator[RunningCluster]:
     """Start three nodes from these sources that require tokens."""
     with TemporaryDirectory() as directory:
         file = str(Path(directory) / "tokens")
         add_token(file, "nodes", "node")
         token = add_token(file, "benchmark", "append")
-        with start_cluster(THIS_CHECKOUT, "--tokens", file) as version:
+        with start_cluster(THIS_CHECKOUT, "--tokens", file, *options) as version:
             yield structs.replace(version, token=token)
 
 
@@ -141,13 +143,11 @@ def start_with_tls() -> Iterator[RunningCluster]:
     with TemporaryDirectory() as directory:
         authority = Authority(Path(directory))
         authority.certify("IP:127.0.0.1")
-        ca = str(authority.file)
-        with (
-            patch.dict(os.environ, SSL_CERT_FILE=ca),
-            EncryptedCluster(authority, secondaries=2) as cluster,
-        ):
-            port = int(cluster.urls[0].rpartition(":")[2])
-            yield RunningCluster(str(THIS_CHECKOUT), port, cluster.pids, ca=ca)
+        with nodes.benchmark_cluster(Path(directory), authority=authority) as cluster:
+            cluster.start_all().wait_voting()
+            pids = [node.pid for node in cluster.node.values()]
+            port, ca = cluster.master.port, str(authority.file)
+            yield RunningCluster(str(THIS_CHECKOUT), port, pids, ca=ca)
 
 
 def measure_turn(version: RunningCluster, *, clients: int, seconds: float) -> Turn:
@@ -234,7 +234,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--tls", action="store_true", help="use TLS in this version only")
     flags = parser.parse_args(arguments)
     majority = ("--write-concern", "majority")
-    failover = (*majority, "--failover", "new")
+    failover = (*majority, "--failover", "on", *nodes.EXTRA_OPTIONS)
     variants = {
         "with failover in both versions, w=majority": (
             flags.failover_both, failover, lambda: start_cluster(THIS_CHECKOUT, *failover),
@@ -242,8 +242,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
         "with failover in this version only, w=majority": (
             flags.failover, majority, lambda: start_cluster(THIS_CHECKOUT, *failover),
         ),
-        "with tokens in this version only, w=all": (flags.tokens, (), start_with_tokens),
-        "with TLS in this version only, w=all": (flags.tls, (), start_with_tls),
+        "with tokens in this version only, failover, w=majority": (
+            flags.tokens, failover, lambda: start_with_tokens(*failover),
+        ),
+        "with TLS in this version only, failover, w=majority": (
+            flags.tls, failover, start_with_tls,
+        ),
     }  # fmt: skip
     chosen = {
         title: (options, start)

@@ -20,7 +20,7 @@ import uvloop
 from benchmarks.appends import MESSAGE
 from benchmarks.large_log import catch_up, fill, start
 from benchmarks.load import HttpExchange, closed_loop
-from benchmarks.nodes import benchmark_cluster
+from benchmarks.nodes import benchmark_cluster, check_master_unchanged, running_cluster
 from benchmarks.report import summarize, table
 from benchmarks.subscriber_load import SubscriberLoad
 from benchmarks.subscribers import append_paced, percentile
@@ -40,8 +40,7 @@ def batches(directory: Path, options: argparse.Namespace) -> Samples:
         "POST /logs HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/x-ndjson\r\n"
         f"content-length: {len(body)}\r\n\r\n{body}"
     ).encode()
-    with benchmark_cluster(directory) as cluster:
-        cluster.start_all()
+    with running_cluster(directory) as cluster:
         for _ in range(options.rounds):
             rate = _per_second(cluster.master, [request], seconds=options.seconds, clients=4)
             yield "batches of 1,000, 4 clients, entries/s", BATCH_ENTRIES * rate
@@ -63,8 +62,7 @@ def random_reads(directory: Path, options: argparse.Namespace) -> Samples:
 
 def stream_delay(directory: Path, options: argparse.Namespace) -> Samples:
     """Measure the time from sending an append until a subscriber of a secondary receives it."""
-    with benchmark_cluster(directory) as cluster:
-        cluster.start_all()
+    with running_cluster(directory) as cluster:
         port = cluster.master.port
         uvloop.run(append_paced(port, rate=100, seconds=options.seconds / 4))
         for _ in range(options.rounds):
@@ -83,15 +81,14 @@ def stream_delay(directory: Path, options: argparse.Namespace) -> Samples:
 
 
 def stopped_secondary(directory: Path, options: argparse.Namespace) -> Samples:
-    requests = [append_request(MESSAGE, query="?w=majority")]
-    with benchmark_cluster(directory) as cluster:
-        cluster.start_all()
+    requests = [append_request(MESSAGE)]
+    with running_cluster(directory) as cluster:
         for _ in range(options.rounds):
             rate = _per_second(cluster.master, requests, seconds=options.seconds)
-            yield "w=majority, all nodes up, appends/s", rate
+            yield "all nodes up, appends/s", rate
             cluster.stop(S2)
             rate = _per_second(cluster.master, requests, seconds=options.seconds)
-            yield "w=majority, one secondary stopped, appends/s", rate
+            yield "one secondary stopped, appends/s", rate
             cluster.start(S2)
             wait_live(cluster, S2)
             # An append at w=all returns only when the secondary has caught up.
@@ -103,7 +100,7 @@ def stopped_secondary(directory: Path, options: argparse.Namespace) -> Samples:
 def long_log(directory: Path, options: argparse.Namespace) -> Samples:
     """Measure appends to a long log, and to one with a thousandth of its entries."""
     with ExitStack() as stack:
-        masters = {}
+        clusters = {}
         for entries in (options.entries // 1_000, options.entries):
             (directory / str(entries)).mkdir()
             cluster = stack.enter_context(benchmark_cluster(directory / str(entries)))
@@ -111,9 +108,11 @@ def long_log(directory: Path, options: argparse.Namespace) -> Samples:
             start(cluster.master, until="/livez")
             for name in (S1, S2):
                 catch_up(cluster.node[name], entries=entries)
-            masters[entries] = cluster.master
-        for _, (entries, master) in itertools.product(range(options.rounds), masters.items()):
-            rate = _per_second(master, [append_request(MESSAGE)], seconds=options.seconds)
+            cluster.wait_voting()
+            clusters[entries] = cluster
+        for _, (entries, cluster) in itertools.product(range(options.rounds), clusters.items()):
+            rate = _per_second(cluster.master, [append_request(MESSAGE)], seconds=options.seconds)
+            check_master_unchanged(cluster)
             yield f"log of {entries:,} entries, appends/s", rate
 
 
