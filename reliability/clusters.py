@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Self
 
 from reliability import small_segments
-from reliability.harness import Mode
-from reliability.recording import Recording
+from reliability.harness import Mode, Violation
+from reliability.recording import Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call
 from tests.support.waiting import wait_until
 
@@ -77,6 +77,24 @@ class HarnessCluster(ProcessCluster):
             return master == node
 
         wait_until(is_master, f"{node} is the master", explain=self.explain)
+
+    def require_append(self, client: RecordingClient, fault: str) -> None:
+        """Raise AssertionError unless the master acknowledges an append at w=2 despite `fault`.
+
+        A fixed master gets one attempt. With failover, a stall can move the master during an
+        attempt, so attempts continue until the deadline.
+        """
+
+        def is_acknowledged() -> bool:
+            message = f"despite {fault}, at {client.recording.now():.6f}"
+            return client.append([message], w=2, node=self.url(self.by_role()[0])).outcome == "ok"
+
+        if self.has_failover:
+            wait_until(is_acknowledged, f"an append succeeds despite {fault}", explain=self.explain)
+        elif not is_acknowledged():
+            raise Violation(
+                f"P8: {fault} stopped appends: {client.last_response}\n{self.explain()}"
+            )
 
     def secondary_reports(self, master: str) -> dict[str, dict]:
         """Return what `GET /health` on `master` says about each secondary, by name."""

@@ -219,7 +219,7 @@ HARNESSES = (
         unit="corpus runs",
         cases=30,
         run=run,
-        quick=partial(run, 0, is_brief=True),
+        quick=partial(run, 4, is_brief=True),
         minutes=1,
     ),
 )

@@ -183,9 +183,8 @@ class FullDisks:
                 "a node with space is the master",
                 explain=self.cluster.explain,
             )
-            append = self.client.append([self._probe()], w=2)
-            if append.outcome != "ok" or self._status(full_node) != "disk-full":
-                raise Violation(f"P8: w=2 waited for the full disk of a third node: {append}")
+            self._await_full(full_node)  # A former master reports it after its next failed write.
+            self.cluster.require_append(self.client, "the full disk of a third node")
             self.counts["acknowledged despite a full disk"] += 1
 
     def _is_refused(self) -> bool:

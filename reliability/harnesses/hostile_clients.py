@@ -9,7 +9,6 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -17,7 +16,7 @@ from typing import Final
 
 from reliability.clusters import HarnessCluster
 from reliability.convergence import stop_all, wait_equal
-from reliability.harness import Counts, Harness, Mode, Violation, mode_of
+from reliability.harness import Counts, Harness, Violation, mode_of
 from reliability.normal_clients import CLIENTS, RECONNECTING_CLIENTS, AppendResults
 from tests.http.raw import Connection
 from tests.support import scenarios
@@ -27,8 +26,6 @@ from tests.support.waiting import wait_until
 
 MIB: Final = 1 << 20
 CLOSED_WITHIN_S: Final = 15.0
-P99_FACTOR: Final = 2
-"""The factor by which an attack may increase the p99 latency of normal appends."""
 
 NORMAL: Final = "normal appends"
 RECONNECTING: Final = "appends on new connections"
@@ -59,58 +56,41 @@ class Attack:
     """One kind of attack, with its size and limits.
 
     Attributes:
-        count: The number of connections in a timed case.
-        small_count: The number of connections in a small case, or 0 if there is none.
+        count: The number of connections.
         growth_bytes_max: The number of bytes by which a node's memory may grow.
+        p99_factor_max: The factor by which the p99 latency of normal appends may increase. The
+            attacks with a higher one are those in docs/operations/limitations.md.
     """
 
     kind: str
     count: int
-    small_count: int
     growth_bytes_max: int = 64 * MIB
+    p99_factor_max: int = 2
+
+    def __str__(self) -> str:
+        return f"{self.count} {self.kind}"
 
 
 ATTACKS: Final = (
-    Attack("smuggled", 500, 40),
-    Attack("header-floods", 200, 20),
-    Attack("declared-bodies", 50, 5),
-    Attack("chunked-bodies", 50, 5),
-    Attack("tiny-chunks", 200, 20),
-    Attack("slow-bodies", 2_000, 0),
-    Attack("gzip-bombs", 200, 10),
-    Attack("half-heads", 2_000, 0),
-    Attack("half-bodies", 2_000, 0),
-    Attack("stopped-readers", 100, 0),
-    Attack("stopped-subscribers", 1_000, 0),
-    Attack("idle", 10_000, 0, growth_bytes_max=96 * MIB),
-    Attack("pipelines", 500, 0),
-    Attack("invalid-peers", 500, 20),
+    Attack("smuggled", 500),
+    Attack("header-floods", 200),
+    Attack("declared-bodies", 50),
+    Attack("chunked-bodies", 50),
+    Attack("tiny-chunks", 200),
+    Attack("slow-bodies", 2_000, p99_factor_max=3),
+    Attack("gzip-bombs", 200),
+    Attack("half-heads", 2_000),
+    Attack("half-bodies", 2_000),
+    Attack("stopped-readers", 100),
+    Attack("stopped-subscribers", 1_000),
+    Attack("idle", 10_000, growth_bytes_max=96 * MIB),
+    Attack("pipelines", 500, p99_factor_max=3),
+    Attack("invalid-peers", 500),
+    Attack("long-trailers", 50),
+    Attack("long-half-heads", 2_000),
+    Attack("many-headers", 1_000, p99_factor_max=3),
+    Attack("stopped-pages", 1_000),
 )
-LATER_ATTACKS: Final = (
-    Attack("long-trailers", 50, 5),
-    Attack("long-half-heads", 2_000, 0),
-    Attack("many-headers", 1_000, 0),
-    Attack("stopped-pages", 1_000, 0),
-)
-SMALL: Final = tuple(attack for attack in ATTACKS if attack.small_count)
-SAMPLE: Final = (0, 1)
-"""The first cases, which are small attacks without timing checks."""
-
-TIMED: Final = (*4 * ATTACKS, *4 * LATER_ATTACKS)
-"""The attacks of the remaining cases. The order is fixed, so that case numbers stay stable."""
-
-
-def attack_mode_of(case: int) -> Mode:
-    return Mode.FIXED if case == SAMPLE[0] else mode_of(case)
-
-
-def _attack_of(case: int) -> tuple[Attack, int]:
-    """Return a case's attack and its number of connections."""
-    if case in SAMPLE:
-        attack = SMALL[case]
-        return attack, attack.small_count
-    attack = TIMED[case - len(SAMPLE)]
-    return attack, attack.count
 
 
 # --- programs -------------------------------------------------------------------------------
@@ -153,14 +133,14 @@ def normal_clients(port: int) -> Iterator[AppendResults]:
 
 
 @contextmanager
-def attacking(attack: Attack, port: int, count: int, seed: int) -> Iterator[None]:
+def attacking(attack: Attack, port: int, seed: int) -> Iterator[None]:
     """Attack the node at `port`. All connections are open when the context is entered."""
-    command = ("reliability.attacks", attack.kind, str(port), str(count), str(seed))
+    command = ("reliability.attacks", attack.kind, str(port), str(attack.count), str(seed))
     with _program(*command, is_low_priority=True) as process:
         assert process.stdout is not None
         line = process.stdout.readline()
-        if int(line or 0) != count:
-            raise Violation(f"the attacker opened {line!r} of {count} connections")
+        if int(line or 0) != attack.count:
+            raise Violation(f"the attacker opened {line!r} of {attack.count} connections")
         yield
 
 
@@ -233,23 +213,23 @@ def run(case: int, directory: Path) -> Counts:
     One disk stall of 40 ms delays every client's append, and five such stalls are enough to move
     the 99th percentile.
     """
-    attack, count = _attack_of(case)
-    first = _attack_a_cluster(case, directory / "1")
-    if case in SAMPLE:
-        return first.counts
-    runs = [first]
-    if first.ratios[NORMAL] > P99_FACTOR:
-        runs += [_attack_a_cluster(case, directory / str(number)) for number in (2, 3)]
-    counts = {**first.counts, "p99 checked": 1, "p99 checked over three runs": len(runs) // 3}
-    for client_kind in first.ratios:
+    attack = ATTACKS[case % len(ATTACKS)]
+    runs = [_attack_a_cluster(attack, case, directory / "1")]
+    if runs[0].ratios[NORMAL] > attack.p99_factor_max:
+        runs += [_attack_a_cluster(attack, case, directory / str(number)) for number in (2, 3)]
+    counts = {**runs[0].counts, "p99 checked over three runs": len(runs) // 3}
+    for client_kind in runs[0].ratios:
         ratio = median(each.ratios[client_kind] for each in runs)
-        for bound in (1, 1.5, P99_FACTOR):
+        for bound in (1, 1.5, 2, 3):
             counts[f"p99 of {client_kind} <= {bound:g} x"] = int(ratio <= bound)
-        if client_kind == NORMAL and ratio > P99_FACTOR:
-            raise Violation(
-                f"under {count} {attack.kind}, {client_kind} took {ratio:.2f} times as long (p99)"
-            )
+        if client_kind == NORMAL and ratio > attack.p99_factor_max:
+            raise Violation(f"under {attack}, {client_kind} took {ratio:.2f} times as long (p99)")
     return counts
+
+
+def run_untimed(directory: Path) -> Counts:
+    """Run a small attack against a fixed master."""
+    return _attack_a_cluster(Attack("smuggled", 40), 4, directory / "1", is_timed=False).counts
 
 
 @dataclass
@@ -264,11 +244,12 @@ class _Outcome:
     ratios: dict[str, float]
 
 
-def _attack_a_cluster(case: int, directory: Path) -> _Outcome:
-    attack, count = _attack_of(case)
+def _attack_a_cluster(
+    attack: Attack, case: int, directory: Path, *, is_timed: bool = True
+) -> _Outcome:
     random = Random(f"hostile {case}")
     directory.mkdir()
-    with HarnessCluster(directory, attack_mode_of(case), has_small_segments=False) as cluster:
+    with HarnessCluster(directory, mode_of(case), has_small_segments=False) as cluster:
         cluster.start_all()
         scenarios.wait_linked(cluster)
         if attack.kind.startswith("stopped-"):
@@ -276,26 +257,31 @@ def _attack_a_cluster(case: int, directory: Path) -> _Outcome:
         victim = MASTER if random.random() < 0.7 else random.choice(cluster.nodes[1:])
         if attack.kind == "invalid-peers":
             victim = random.choice(cluster.nodes)
-        description = f"{count} {attack.kind} at {victim}, case {case}"
+        description = f"{attack} at {victim}, case {case}"
         before = AppendResults()
-        if case not in SAMPLE:
+        if is_timed:
             with normal_clients(cluster.master.port) as before:
                 time.sleep(BASELINE_S)
         baseline = Baseline(cluster)
         attacked = _attack(
-            cluster, baseline, attack, count, victim=victim, seed=case, description=description
+            cluster,
+            baseline,
+            attack,
+            victim=victim,
+            seed=case,
+            duration_s=ATTACK_S if is_timed else 0,
         )
         growth = baseline.check(attack, description)
-        if case not in SAMPLE:
+        if is_timed:
             _check_timing(baseline, attacked, description)
         _check_log(cluster, description)
     counts = {
-        f"{attack.kind} connections": count,
+        f"{attack.kind} connections": attack.count,
         NORMAL: len(attacked.normal.latencies_s),
         RECONNECTING: len(attacked.normal.reconnect_latencies_s),
         "grew MiB": max(growth.values()) // MIB,
     }
-    return _Outcome(counts, {} if case in SAMPLE else _ratios(attacked.normal, before))
+    return _Outcome(counts, _ratios(attacked.normal, before) if is_timed else {})
 
 
 def _ratios(attacked: AppendResults, before: AppendResults) -> dict[str, float]:
@@ -317,27 +303,25 @@ def _attack(
     cluster: ProcessCluster,
     baseline: Baseline,
     attack: Attack,
-    count: int,
     *,
     victim: str,
     seed: int,
-    description: str,
+    duration_s: float,
 ) -> _AttackResult:
     port = cluster.node[victim].port
-    with normal_clients(cluster.master.port) as normal, attacking(attack, port, count, seed):
+    with normal_clients(cluster.master.port) as normal, attacking(attack, port, seed):
         started_at = time.monotonic()
         wait_until(
             lambda: baseline.has_closed_attack(victim),
-            f"{victim} has closed the connections of {description}",
+            f"{victim} has closed the connections of {attack}",
             deadline_s=120,
             explain=cluster.explain,
             poll_interval_s=POLL_INTERVAL_S,
         )
         closed_after_s = time.monotonic() - started_at
-        if seed not in SAMPLE:
-            time.sleep(max(0.0, ATTACK_S - closed_after_s))
+        time.sleep(max(0.0, duration_s - closed_after_s))
     if normal.failed:
-        raise Violation(f"under {description}, normal appends failed: {normal.failed[:3]}")
+        raise Violation(f"under {attack} at {victim}, normal appends failed: {normal.failed[:3]}")
     return _AttackResult(closed_after_s, normal)
 
 
@@ -386,13 +370,12 @@ HARNESSES = (
             "floods, stalled readers, idle connections and invalid peers; the node must close "
             "them within 15 s, grow by "
             "at most 64 MiB (96 MiB with 10,000 idle connections), keep its links, and at most "
-            "double the p99 latency of normal clients"
+            "double the p99 latency of normal clients (three attacks may triple it)"
         ),
         unit="attacks",
-        cases=len(SAMPLE) + len(TIMED),
+        cases=5 * len(ATTACKS),
         run=run,
-        quick=partial(run, 0),
-        mode_of=attack_mode_of,
+        quick=run_untimed,
         minutes=2,
         needs=(Prerequisite("/proc", _lacks_proc),),
     ),

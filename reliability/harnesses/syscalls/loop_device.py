@@ -13,7 +13,7 @@ import re
 import subprocess
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -242,19 +242,14 @@ def _fail(plan: Plan, disk: LoopDisk, cluster: HarnessCluster, recording: Record
 
 
 def _assert_others_serve(recording: Recording, cluster: HarnessCluster, victim: str) -> None:
-    client = RecordingClient(recording, 100, timeout_s=20)
-    outcomes: list[str]
-    if victim == MASTER and not cluster.has_failover:
-        outcomes = [client.read(cluster.url(name)).outcome for name in (S1, S2)]
-    else:
-        url = cluster.url(cluster.by_role()[0])
-        outcomes = [
-            client.append([f"{number} after the failure"], w=2, node=url).outcome
-            for number in range(5)
-        ]
-    client.close()
-    if set(outcomes) != {"ok"}:
-        raise Violation(f"the other nodes stopped serving: {outcomes}\n{cluster.explain()}")
+    with closing(RecordingClient(recording, 100, timeout_s=20)) as client:
+        if victim == MASTER and not cluster.has_failover:
+            outcomes = [client.read(cluster.url(name)).outcome for name in (S1, S2)]
+            if set(outcomes) != {"ok"}:
+                raise Violation(f"the other nodes stopped serving: {outcomes}\n{cluster.explain()}")
+        else:
+            for _ in range(5):
+                cluster.require_append(client, "a failed disk")
 
 
 def _check_exit(status: int, output: Sequence[str]) -> Counts:

@@ -11,6 +11,7 @@ import re
 import signal
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -224,18 +225,20 @@ def _try_to_elect(cluster: HarnessCluster, name: str) -> bool:
 
 
 def _assert_others_serve(cluster: HarnessCluster, recording: Recording, victim: str) -> None:
-    client = RecordingClient(recording, 2, timeout_s=20)
-    outcomes: list[str]
-    if cluster.has_failover:
-        cluster.current_master()
-    if victim == MASTER:
-        outcomes = [client.read(cluster.url(name)).outcome for name in (S1, S2)]
-    else:
-        outcomes = [client.append(["after the failure"], w=2, node=cluster.url(MASTER)).outcome]
-        outcomes.append(client.read(cluster.url(S2)).outcome)
-    client.close()
-    if set(outcomes) != {"ok"}:
-        raise Violation(f"P8: the other nodes stopped serving: {outcomes}\n{cluster.explain()}")
+    with closing(RecordingClient(recording, 2, timeout_s=20)) as client:
+        if victim != MASTER:
+            cluster.require_append(client, "a failed call")
+        for name in (S1, S2) if victim == MASTER else (S2,):
+            url = cluster.url(name)
+            # A master that failed during its startup has not told the node what is committed. The
+            # node then refuses reads, because an empty list could be a wrong answer.
+            may_refuse = (
+                victim == MASTER and not call("GET", f"{url}/health").json()["committed_id"]
+            )
+            if client.read(url).outcome not in ({"ok", "refused"} if may_refuse else {"ok"}):
+                raise Violation(
+                    f"P8: {name} stopped serving: {client.last_response}\n{cluster.explain()}"
+                )
 
 
 def locate_case(all_series: Sequence[FaultSeries], case: int) -> tuple[FaultSeries, int]:

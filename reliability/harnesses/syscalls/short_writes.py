@@ -12,7 +12,7 @@ from pathlib import Path
 
 from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
-from reliability.harness import Counts, Violation, mode_of
+from reliability.harness import NOT_REACHED, Counts, Violation, mode_of
 from reliability.recording import RecordingClient
 from tests.support.cluster import Node
 from tests.support.waiting import wait_until
@@ -25,6 +25,7 @@ BATCH_BYTES_MAX = 400
 """More than the size of a batch with one short message, so the longest writes succeed."""
 
 CASES = len(VICTIMS) * BATCH_BYTES_MAX // LENGTHS
+WHOLE_WRITES = "whole writes"
 _FIRST_BYTES = 200_000
 """The size of the first entry, which makes the segment the only file near the limit."""
 
@@ -47,6 +48,8 @@ def run_case(case: int, directory: Path) -> Counts:
             counts.update(_cut_short(node, VICTIMS[victim_index], length, client))
         client.close()
         counts.update(converge_and_check(cluster, recording))
+    if counts[WHOLE_WRITES]:
+        counts[NOT_REACHED] = 1
     return counts
 
 
@@ -70,7 +73,7 @@ def _cut_short(node: Node, role: str, length: int, client: RecordingClient) -> C
     )
     if not node.is_running:
         raise Violation(f"{node.name} exited after a short write\n{node.output()}")
-    return {"whole writes" if is_complete else f"writes cut short on the {role}": 1}
+    return {WHOLE_WRITES if is_complete else f"writes cut short on the {role}": 1}
 
 
 def _accepts_an_append(client: RecordingClient) -> bool:
