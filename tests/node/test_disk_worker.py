@@ -86,8 +86,9 @@ class Bench:
 
 
 @pytest.fixture
-def bench(tmp_path):
-    return Bench(tmp_path)
+async def bench(tmp_path):
+    async with Bench(tmp_path) as bench:
+        yield bench
 
 
 def persist(number, size=1):
