@@ -98,6 +98,14 @@ def test_endless_refused_body_is_discarded_only_briefly(master, framing):
         assert connection.is_closed()
 
 
+def test_client_with_a_refused_head_is_dropped_as_soon_as_a_silent_one(master):
+    with master.connect() as connection:
+        connection.send(b"POST /logs HTTP/1.1\r\nPadding: " + b"x" * 100_000)
+        assert connection.read_response().status == 431
+        master.clock.advance_past(ClientTimeouts().headers_s)
+        wait_until(lambda: not master.state.connections, "the server drops the connection")
+
+
 def test_connection_stays_open_after_a_refused_body_has_ended(master):
     with master.connect() as connection:
         connection.send(b"POST /nowhere HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
