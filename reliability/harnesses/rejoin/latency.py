@@ -21,6 +21,7 @@ from typing import Final
 from reliability.harness import Counts, Harness, Mode, Violation, always
 from reliability.harnesses.rejoin.fixture import PADDING
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
+from tests.support.prerequisites import Prerequisite
 from tests.support.scenarios import append as append_one
 from tests.support.scenarios import last_id, wait_equal
 
@@ -33,6 +34,7 @@ PAUSE_S: Final = 0.005
 """The pause between two appends of a client, which keeps the nodes far from full load."""
 POLL_INTERVAL_S: Final = 0.2
 RATIO_MAX: Final = 1.5
+CORES_MIN: Final = 4
 LONG_S: Final = 300.0
 
 
@@ -95,8 +97,8 @@ def compare(case: int, directory: Path) -> Counts:
         wait_equal(cluster, deadline_s=LONG_S)
         _measure(cluster, shared, own_core=None)
         for node in (MASTER, S1):
-            _pin(cores[:-1] or cores, cluster.node[node].pid)
-        os.sched_setaffinity(0, cores[:-1] or cores)
+            _pin(cores[:-1], cluster.node[node].pid)
+        os.sched_setaffinity(0, cores[:-1])
         try:
             for _ in range(ROUNDS):
                 _measure(cluster, isolated, own_core=cores[-1])
@@ -194,6 +196,13 @@ def _fill(cluster: ProcessCluster) -> None:
     connection.close()
 
 
+def _lacks_cores() -> str | None:
+    """With fewer cores, the master's reads would delay the clients and the other secondary."""
+    if hasattr(os, "sched_getaffinity") and len(os.sched_getaffinity(0)) >= CORES_MIN:
+        return None
+    return f"needs Linux and {CORES_MIN} CPU cores, one for each node and one for the clients"
+
+
 HARNESSES = (
     Harness(
         name="rejoin-latency",
@@ -210,5 +219,6 @@ HARNESSES = (
         quick=None,  # it only measures times
         mode_of=always(Mode.FIXED),
         minutes=1,
+        needs=(Prerequisite("CPU cores", _lacks_cores),),
     ),
 )
