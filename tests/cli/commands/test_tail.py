@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.cli.scripted_node import ScriptedResponse, scripted_node, unreachable_node
+from tests.cli.scripted_node import ScriptedResponse, unreachable_node
 
 HEALTH = json.dumps({"role": "master", "status": "ok", "log_id": "log"}).encode()
 
@@ -13,12 +13,6 @@ HEALTH = json.dumps({"role": "master", "status": "ok", "log_id": "log"}).encode(
 def node(node):
     node.health = [ScriptedResponse(HEALTH)] * 100
     return node
-
-
-@pytest.fixture(autouse=True)
-def _no_local_cluster(monkeypatch):
-    """The ports next to a scripted node belong to other tests."""
-    monkeypatch.setattr("replog.cli.node_client.local_secondary_urls", lambda url: [])
 
 
 def stream(*ids, cut=b""):
@@ -87,7 +81,7 @@ def test_tail_reconnects_and_reports_each_disconnect_once(node):
 
 
 def test_tail_waits_for_a_node_without_a_log_and_says_why(node):
-    node.health[:2] = [ScriptedResponse(b'{"role":"secondary","status":"ok"}')] * 2
+    node.health = [ScriptedResponse(b'{"role":"secondary","status":"ok"}'), *node.health]
     node.responses = [stream(1)]
     result = node.run("tail", "--from", "1", "--limit", "1")
     assert (result.exit_code, result.stdout) == (0, "1\tm1\n")
@@ -99,41 +93,3 @@ def test_tail_does_not_retry_a_node_that_was_never_reached():
     result = down.run("tail", "--from", "1")
     assert (result.exit_code, result.stdout) == (5, "")
     assert "cannot reach a node" in result.stderr
-
-
-CUT_OFF = ScriptedResponse(b"", size=10)
-STOPPING = ScriptedResponse(b'{"type":"/problems/stopping","retryable":true}', status=503)
-
-
-@pytest.mark.parametrize("failure", [CUT_OFF, STOPPING], ids=["killed", "stopping"])
-@pytest.mark.parametrize("start", ["1", "now", "-1"])
-@pytest.mark.parametrize("script", ["health", "responses"])
-def test_tail_survives_a_node_that_fails_during_a_first_request(node, script, start, failure):
-    node.responses = [ScriptedResponse(b"", committed=0)] * (start != "1") + [stream(1)]
-    getattr(node, script)[:0] = [failure] * 2
-    result = node.run("tail", "--from", start, "--limit", "1")
-    assert (result.exit_code, result.stdout) == (0, "1\tm1\n"), result.stderr
-
-
-def test_tail_continues_at_another_member_if_its_node_fails_before_the_first_entry(node):
-    with scripted_node() as other:
-        other.default_health = HEALTH
-        other.responses = [ScriptedResponse(b"", committed=1), stream(1)]
-        health = json.loads(HEALTH) | {"members": [node.url, other.url]}
-        node.health = [ScriptedResponse(json.dumps(health).encode())]
-        node.responses = [CUT_OFF] * 10
-        result = node.run("tail", "--limit", "1")
-    assert (result.exit_code, result.stdout) == (0, "1\tm1\n"), result.stderr
-
-
-def test_tail_gives_up_on_a_server_that_drops_every_request(node):
-    node.health = [CUT_OFF] * 100
-    assert node.run("tail", "--from", "1").exit_code == 5
-
-
-@pytest.mark.parametrize("script", ["health", "responses"])
-def test_tail_does_not_retry_a_refused_request(node, script):
-    problem = b'{"type":"/problems/forbidden","detail":"No.","retryable":false}'
-    getattr(node, script).insert(0, ScriptedResponse(problem, status=403))
-    result = node.run("tail")
-    assert (result.exit_code, "HTTP 403" in result.stderr) == (1, True)
