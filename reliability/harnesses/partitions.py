@@ -132,7 +132,10 @@ def _check_no_quorum_refusal(context: CaseContext) -> None:
 def _check_read(context: CaseContext, node: str, *, expects_no_master: bool) -> None:
     """Check that a node answers reads even when it is partitioned (P4, R7)."""
     client = RecordingClient(context.recording, 90, timeout_s=LONG_S)
-    read = client.read(context.cluster.url(node))
+    trims = context.recording.trims
+    trims.retain(client)  # A trim aborts a read of the deleted entries.
+    read = client.read(context.cluster.url(node), first=trims.requested_id)
+    trims.release(client)
     client.close()
     if read.outcome != "ok":
         raise Violation(f"P4: {node} did not answer a read: {read.outcome}")

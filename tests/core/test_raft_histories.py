@@ -32,6 +32,10 @@ def test_acknowledged_or_visible_entries_are_never_lost(seed: int) -> None:
     check_history(seed, trims=seed >= 4, has_topics=seed >= 7)
 
 
+def test_accept_loss_ends_an_election_that_a_truncated_membership_blocks() -> None:
+    assert check_mixed_history(79_368).counts["operator accepted a loss"] == 1
+
+
 @pytest.mark.slow
 def test_no_entry_is_lost_in_many_histories_that_cover_every_fault() -> None:
     counts: Counter[str] = Counter()

@@ -275,7 +275,7 @@ class Checker:
     ) -> None:
         """Check the `lines` of a read against `floor`, the id that P4 guaranteed at its start."""
         record = self.nodes[name]
-        if committed_id > record.visible_id:
+        if committed_id > max(record.visible_id, record.visible_id_before_loss):
             raise_violation(
                 "P3",
                 f"{name} served a read up to {committed_id}, but its visible id is "
@@ -448,7 +448,7 @@ class Checker:
         record = self.nodes[name]
         visible_id = max(record.visible_id, record.visible_id_before_kill)
         record.visible_id_before_kill = 0 if lost_power or record.is_corrupt else visible_id
-        record.visible_id = 0
+        record.visible_id = record.visible_id_before_loss = 0
 
     def wiped(self, name: str) -> None:
         record = self.nodes[name]

@@ -21,6 +21,8 @@ class NodeRecord:
         visible_id: The last id that is visible in the current process.
         visible_id_before_kill: The last visible id before a `kill -9`, which must become visible
             again.
+        visible_id_before_loss: The last visible id before this process lost all visible entries.
+            The node reports that id until it notices the loss.
         is_corrupt: Whether the disk was corrupted and has not been seen intact since.
     """
 
@@ -31,4 +33,5 @@ class NodeRecord:
     read_floor_id: int = 0
     visible_id: int = 0
     visible_id_before_kill: int = 0
+    visible_id_before_loss: int = 0
     is_corrupt: bool = False

@@ -25,6 +25,7 @@ from tests.simulator.log_reads import ReadEffect
 from tests.simulator.stored_node import StoredNode
 
 RETRY_INTERVAL = ticks(WRITE_RETRY_INTERVAL_S)
+OPERATOR_DELAY = ticks(20.0)
 AUTHORS = ("orders", "billing", None)
 REJECTIONS_MAX = 4
 """How often a master may hear that its bytes are corrupt before it knows: once per other node."""
@@ -262,10 +263,26 @@ class StoredWorld(RaftWorld):
         for id_, text, _ in batch.entries():
             assert batch.authors[id_] == author_of(text), (node.name, id_, batch.authors)
 
+    def _accept_loss_if_required(self) -> None:
+        """Use `--accept-loss` in the one state in which the protocol requires an operator.
+
+        A node that has lost its tail and its latest membership never votes, so it blocks the
+        unanimous election that other nodes with lost tails need.
+        """
+        running = [node for node in self.nodes.values() if node.core is not None]
+        if self.master is None and any(node.has_lost_membership() for node in running):
+            chosen = max(running, key=lambda node: node.disk.recency)
+            self.stop(chosen.name, power=False)
+            chosen.accepts_loss = True
+            self.start(chosen.name)
+            chosen.accepts_loss = False
+            self.counts["operator accepted a loss"] += 1
+
     def check_end(self) -> None:
         """Also assert that all corruption gets repaired, and that no granted lease was lost."""
         self.free_disks()
         self._doomed.clear()
+        self.after(OPERATOR_DELAY, self._accept_loss_if_required)
         super().check_end()
         if any(self.nodes[name].disk.is_corrupt for name in self.members()):
             for name in self.members():

@@ -47,6 +47,7 @@ class StoredNode(Node):
     Attributes:
         marked: The head of the log at the last update of the durable mark.
         reads: The reads of the running process.
+        accepts_loss: Whether the next process starts with `--accept-loss`.
     """
 
     disk: StoredDisk
@@ -56,17 +57,26 @@ class StoredNode(Node):
         super().__init__(name, bool(named), named, StoredDisk(SimFilesystem(random)))
         self.directory: DataDirectory | None = None
         self.marked = GENESIS
+        self.accepts_loss = False
         self._random = random
         self._disk_count = 0
         self._verifiers: dict[int, BatchVerifier] = {}
         self._unreported: DiskStep | None = None
 
+    def has_lost_membership(self) -> bool:
+        """Return whether this running node lacks the latest membership that it once stored."""
+        members, state = self.directory.log.members, self.directory.state
+        return state.is_loss_unsettled and state.list_number > (
+            members.sequence_number if members else 0
+        )
+
     def _open_directory(self, *, takes_over: bool = False) -> DataDirectory:
         return open_directory(
             self.disk.files,
             DATA,
-            role=Role.MASTER if self.begins else Role.SECONDARY,
+            role=Role.MASTER if self.begins or self.accepts_loss else Role.SECONDARY,
             take_over=takes_over,
+            accept_loss=self.accepts_loss,
             has_failover=True,
             new_id=lambda: NodeId(f"{self.name}{self._disk_count}"),
             segment_bytes_max=SEGMENT_BYTES,
@@ -84,6 +94,7 @@ class StoredNode(Node):
             incarnation=Incarnation(str(self.runs)),
             new_log_id=LogId(f"log-{self.name}-{self.runs}"),
             takes_over=takes_over,
+            accepts_loss=self.directory.should_apply_one_time_flag("accept-loss"),
             url=self.name,
             is_initial_leader=self.begins,
             seed_urls=self.named,

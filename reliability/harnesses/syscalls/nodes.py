@@ -235,7 +235,10 @@ def _assert_others_serve(cluster: HarnessCluster, recording: Recording, victim: 
             may_refuse = (
                 victim == MASTER and not call("GET", f"{url}/health").json()["committed_id"]
             )
-            if client.read(url).outcome not in ({"ok", "refused"} if may_refuse else {"ok"}):
+            read = client.read(
+                url, first=recording.trims.requested_id
+            )  # A trim aborts older reads.
+            if read.outcome not in ({"ok", "refused"} if may_refuse else {"ok"}):
                 raise Violation(
                     f"P8: {name} stopped serving: {client.last_response}\n{cluster.explain()}"
                 )
