@@ -286,7 +286,7 @@ def _check_reported_ages(cluster: HarnessCluster) -> None:
             raise Violation(f"R11: {one['url']} was last contacted {silent_s} s ago")
     for name in cluster.by_role()[1:]:
         response = call(
-            "GET", f"{cluster.url(name)}/logs?limit=1&max_lag_ms={IMPLAUSIBLE_S * 1000:.0f}"
+            "GET", f"{cluster.url(name)}/logs?last=1&max_lag_ms={IMPLAUSIBLE_S * 1000:.0f}"
         )
         lag_s = response.headers.get("log-lag", "0")
         if response.status_code != 200 or not 0 <= float(lag_s) < IMPLAUSIBLE_S:
