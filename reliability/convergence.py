@@ -79,8 +79,9 @@ def settle(
         wait_equal(cluster, within_s=within_s)
         for node in cluster.nodes:
             read = client.read(cluster.url(node))
-            if not read.messages or read.messages[-1] != message:
-                raise Violation(f"P5: {node} does not end with the entry {message!r}")
+            # TCP may deliver an abandoned append even now, so the entry need not be the last.
+            if message not in (read.messages or ()):
+                raise Violation(f"P5: {node} lacks the entry {message!r}")
             recording.trims.check_start(read.first, node, is_final=True)
             state = call("GET", f"{cluster.url(node)}{consumers.PATH}").raise_for_status().json()
             recording.consumer.check(state, node)
