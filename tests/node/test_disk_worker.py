@@ -278,7 +278,7 @@ async def test_truncation_waits_until_the_lost_tail_is_recorded(bench):
     bench.disk.refuses = ("node.json",)
     bench.writer.submit(StoreTailLoss(is_resolved=False))
     bench.writer.submit(TruncateLog(bench.heads[0]))
-    await until(lambda: bool(bench.events), "the truncation is attempted")
+    await until(lambda: DiskWriteDelayed in kinds(bench.events), "the truncation is attempted")
     assert kinds(bench.events)[:2] == [DiskSpaceChanged, DiskWriteDelayed]
     assert bench.directory.log.head == bench.heads[2]
     bench.disk.refuses = ()
