@@ -130,15 +130,20 @@ def _check_no_quorum_refusal(context: CaseContext) -> None:
 
 
 def _check_read(context: CaseContext, node: str, *, expects_no_master: bool) -> None:
-    """Check that a node answers reads even when it is partitioned (P4, R7)."""
+    """Check that a node serves its entries even when it is partitioned (P4, R7)."""
+    url = context.cluster.url(node)
     client = RecordingClient(context.recording, 90, timeout_s=LONG_S)
     trims = context.recording.trims
     trims.retain(client)  # A trim aborts a read of the deleted entries.
-    read = client.read(context.cluster.url(node), first=trims.requested_id)
+    committed_id = call("GET", f"{url}/health").json()["committed_id"]
+    # Trims continue during the partition, and may be far beyond this node's last entry.
+    read = client.read(url, first=max(1, min(trims.requested_id, committed_id)))
     trims.release(client)
     client.close()
     if read.outcome != "ok":
         raise Violation(f"P4: {node} did not answer a read: {read.outcome}")
+    if committed_id and not read.messages:
+        raise Violation(f"P4: {node} served no entry, although it has {committed_id}")
     if expects_no_master and read.has_master:
         raise Violation(
             f"P4: {node} was cut off for {context.hold_s} s but reports that it has a master"

@@ -235,9 +235,8 @@ def _assert_others_serve(cluster: HarnessCluster, recording: Recording, victim: 
             may_refuse = (
                 victim == MASTER and not call("GET", f"{url}/health").json()["committed_id"]
             )
-            read = client.read(
-                url, first=recording.trims.requested_id
-            )  # A trim aborts older reads.
+            # A trim aborts a read of the deleted entries.
+            read = client.read(url, first=recording.trims.requested_id)
             if read.outcome not in ({"ok", "refused"} if may_refuse else {"ok"}):
                 raise Violation(
                     f"P8: {name} stopped serving: {client.last_response}\n{cluster.explain()}"
