@@ -22,7 +22,7 @@ class NodeRecord:
         visible_id_before_kill: The last visible id before a `kill -9`, which must become visible
             again.
         visible_id_before_loss: The last visible id before this process lost all visible entries.
-            The node reports that id until it notices the loss.
+            The node may notice the loss late, so its reads may name that id until it restarts.
         is_corrupt: Whether the disk was corrupted and has not been seen intact since.
     """
 

@@ -17,6 +17,7 @@ from replog.core.consumers import AcquireLease, ConsumerState
 from replog.core.errors import StorageError
 from replog.core.messages import Refusal, RefusalKind
 from replog.core.types import EntryId, ticks
+from replog.core.write_concern import majority
 from replog.node.disk_jobs import WRITE_RETRY_INTERVAL_S, DiskJob
 from replog.node.read_jobs import BatchesRead, ReadOutput
 from tests.core.harness.raft_world import RaftWorld
@@ -266,12 +267,17 @@ class StoredWorld(RaftWorld):
     def _accept_loss_if_required(self) -> None:
         """Use `--accept-loss` in the one state in which the protocol requires an operator.
 
-        A node that has lost its tail and its latest membership never votes, so it blocks the
-        unanimous election that other nodes with lost tails need.
+        A voter that has lost its tail and its latest membership never votes, so it blocks the
+        unanimous election that is needed when no majority is intact.
         """
         running = [node for node in self.nodes.values() if node.core is not None]
-        if self.master is None and any(node.has_lost_membership() for node in running):
-            chosen = max(running, key=lambda node: node.disk.recency)
+        if self.master is not None or not running:
+            return
+        chosen = max(running, key=lambda node: node.disk.recency)
+        voter_ids = chosen.core.voters or {node.disk.node_id for node in running}
+        voters = [node for node in running if node.disk.node_id in voter_ids]
+        intact = sum(not node.core.state.has_lost_tail for node in voters)
+        if intact < majority(len(voter_ids)) and any(node.has_lost_membership() for node in voters):
             self.stop(chosen.name, power=False)
             chosen.accepts_loss = True
             self.start(chosen.name)
