@@ -61,17 +61,16 @@ def flip_bits(case: int, directory: Path) -> Counts:
     del directory
     setting, offsets = setting_of(case)
     random = Random(f"flip {case}")
-    counts: Counter[str] = Counter()
     for offset in offsets:
         bit = random.randrange(8)
         try:
-            counts[_flip(setting, offset, bit)] += 1
+            _flip(setting, offset, bit)
         except AssertionError as error:
             raise Violation(f"bit {bit} of byte {offset}, {setting}: {error}") from error
-    return counts
+    return {"repaired": len(offsets)}
 
 
-def _flip(setting: Setting, offset: int, bit: int) -> str:
+def _flip(setting: Setting, offset: int, bit: int) -> None:
     sample = sample_directory(setting.role, is_last=setting.is_last)
     path = sample.last if setting.is_last else sample.middle
     corrupt = bytearray(sample.original.files[path])
@@ -80,32 +79,23 @@ def _flip(setting: Setting, offset: int, bit: int) -> str:
     disk = disk_with(changed(sample.original.files, path, bytes(corrupt)))
     log = open_sample(disk, setting.role).log
     check_reads(log, sample.original)
-    if _may_truncate(sample, setting, batch.before):
-        _expect_quarantined_tail(disk, log, batch, bytes(corrupt))
-        _catch_up(log, is_last=setting.is_last)
-        result = "truncated as unacknowledged and replicated again"
-    else:
-        is_end = batch.span.head == sample.original.head
-        damage = expect_damage(
-            log,
-            before=batch.before,
-            segment=batch.segment,
-            offset=batch.span.start,
-            last=None if is_end else batch.span.last_id,
+    # A batch that looks complete may have been acknowledged, so even the last one is not torn.
+    is_end = batch.span.head == sample.original.head
+    damage = expect_damage(
+        log,
+        before=batch.before,
+        segment=batch.segment,
+        offset=batch.span.start,
+        last=None if is_end else batch.span.last_id,
+    )
+    if damage.max_possibly_acked_id != batch.span.last_id:
+        raise Violation(
+            f"R13: the damage is wrongly reported to end at entry {damage.max_possibly_acked_id}"
         )
-        if damage.max_possibly_acked_id != (
-            sample.original.head.last_id if is_end else batch.span.last_id
-        ):
-            raise Violation(
-                "R13: the damage is wrongly reported to end at entry "
-                f"{damage.max_possibly_acked_id}"
-            )
-        repair(log, good_log(is_last=setting.is_last))
-        result = "repaired"
-        if bytes(corrupt[batch.span.start : batch.span.stop]) not in _quarantined(disk):
-            raise Violation("R14: the corrupt batch is not in the quarantine")
+    repair(log, good_log(is_last=setting.is_last))
+    if bytes(corrupt[batch.span.start : batch.span.stop]) not in _quarantined(disk):
+        raise Violation("R14: the corrupt batch is not in the quarantine")
     _expect_recovered(disk, log, sample, reopens=offset % REOPEN_EVERY == 0, role=setting.role)
-    return result
 
 
 def truncate_segments(case: int, directory: Path) -> Counts:
@@ -149,14 +139,6 @@ def _truncate(setting: Setting, stop: int) -> str:
         result = "repaired"
     _expect_recovered(disk, log, sample, reopens=stop % REOPEN_EVERY == 0, role=setting.role)
     return result
-
-
-def _may_truncate(sample: SampleDirectory, setting: Setting, before: Head) -> bool:
-    """Whether a secondary may truncate after `before`, because it never acknowledged that.
-
-    On a master, a batch that looks complete may have been acknowledged.
-    """
-    return setting.is_last and setting.role is Role.SECONDARY and _is_past_durable(sample, before)
 
 
 def _is_past_durable(sample: SampleDirectory, before: Head) -> bool:
