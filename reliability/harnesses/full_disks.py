@@ -8,6 +8,7 @@ restart of the nodes.
 from __future__ import annotations
 
 import json
+import time
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -32,6 +33,7 @@ FILL_METHODS = ("files", "appends", "inodes")
 FILLS_PER_CASE = 3
 SIZE = "8m"
 INODES = 200
+REFILL_AFTER_S = 15.0
 
 
 def run_full(case: int, directory: Path) -> Counts:
@@ -107,9 +109,8 @@ class FullDisks:
         )
         self.recording.trims.retain(self)  # a trim would free space
         with clients:
-            self._fill(method, random)
+            self._fill_until_reported(method, random)
             for name in self.disks:
-                self._await_full(name)
                 self.recording.fault("full", self.cluster.url(name))
             self._check_available()
             snapshot_disks(self.cluster, self.recording, f"full, {self._fill_count}")
@@ -124,6 +125,30 @@ class FullDisks:
             self.recording.trims.release(self)
             self._await_resumed()
         self.counts[f"full by {method}"] += 1
+
+    def _fill_until_reported(self, method: str, random: Random) -> None:
+        """Fill the disks, and wait until each node has reported that its disk is full.
+
+        A secondary may delete files and so outlast the master, after which no write reaches it.
+        The disks are then filled again.
+        """
+        self._fill(method, random)
+        waiting, filled_at = set(self.disks), time.monotonic()
+
+        def have_all_reported() -> bool:
+            nonlocal waiting, filled_at
+            if method != "appends" and time.monotonic() - filled_at > REFILL_AFTER_S:
+                self._free(method)
+                self._await_resumed()
+                self._fill(method, random)
+                waiting, filled_at = set(self.disks), time.monotonic()
+                self.counts["filled again"] += 1
+            waiting = {name for name in waiting if self._status(name) != "disk-full"}
+            return not waiting
+
+        wait_until(
+            have_all_reported, "the disks are full", deadline_s=120.0, explain=self.cluster.explain
+        )
 
     def _fill(self, method: str, random: Random) -> None:
         """Fill the disks, leaving the master the most space so that the others fill up first.

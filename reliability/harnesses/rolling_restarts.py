@@ -89,7 +89,7 @@ def restart_with_a_waiting_append(storm: Storm) -> None:
     storm.stop(secondary)
     after_id = recording.highest_id
     recording.trims.retain(secondary, after_id=after_id)  # A trim aborts a read of older entries.
-    message = f"waits for {secondary} while the master stops"
+    message = f"waits for {secondary} while {master} stops"
     sent = PendingAppend(recording, [message], w=len(cluster.nodes), node=cluster.url(master))
     wait_until(
         lambda: message in call("GET", f"{cluster.url(master)}/logs?from={after_id + 1}").text,
