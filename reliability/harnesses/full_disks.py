@@ -137,7 +137,8 @@ class FullDisks:
 
         def have_all_reported() -> bool:
             nonlocal waiting, filled_at
-            if method != "appends" and time.monotonic() - filled_at > REFILL_AFTER_S:
+            is_late = method != "appends" and time.monotonic() - filled_at > REFILL_AFTER_S
+            if is_late and self._have_outlasted_the_master(waiting):
                 self._free(method)
                 self._await_resumed()
                 self._fill(method, random)
@@ -148,6 +149,16 @@ class FullDisks:
 
         wait_until(
             have_all_reported, "the disks are full", deadline_s=120.0, explain=self.cluster.explain
+        )
+
+    def _have_outlasted_the_master(self, nodes: set[str]) -> bool:
+        """Return whether these secondaries have stored every entry of a master that is full."""
+        health = {name: call("GET", f"{self.cluster.url(name)}/health").json() for name in NODES}
+        return any(
+            master["role"] == "master"
+            and master["status"] == "disk-full"
+            and all(health[name]["last_id"] == master["last_id"] for name in nodes)
+            for master in health.values()
         )
 
     def _fill(self, method: str, random: Random) -> None:
