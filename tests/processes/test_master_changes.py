@@ -54,12 +54,15 @@ def test_raised_election_timeout_outlasts_a_pause_but_not_a_crash(tmp_path: Path
         assert "election_timeout" in report
         assert cluster.url(S2) in report
 
-        def lag_s() -> float:
-            response = call("GET", f"{cluster.url(S1)}/logs")
-            return float(response.headers.get("log-lag", 0))
+        def lag() -> str | None:
+            return call("GET", f"{cluster.url(S1)}/logs").headers.get("log-lag")
 
+        # A secondary reports no lag until the master has confirmed once that it is caught up.
+        wait_until(lag, "the secondary reports its lag", explain=cluster.explain)
         cluster.master.send(signal.SIGSTOP)
-        wait_until(lambda: lag_s() > 3, "twice the default timeout passes", explain=cluster.explain)
+        wait_until(
+            lambda: float(lag()) > 3, "twice the default timeout passes", explain=cluster.explain
+        )
         cluster.master.send(signal.SIGCONT)
         assert cluster.current_master() == MASTER
 
