@@ -38,6 +38,8 @@ IMPLAUSIBLE_S = HOUR_S / 2
 """A duration that no case reaches, so a larger measurement must come from a wall clock."""
 STALL_S = 1.0
 """If this process stalls for this long, the nodes may have too, so health is not checked."""
+DRIFT_RATES = (0.01, 0.5, 0.99, 1.01, 2.0, 100.0)
+DRIFT_STEP_S = 0.05
 STATE_CHANGE = re.compile(r"(?:is|may be) unreachable|was lost:|has sent nothing|was closed: ")
 TRAILER_TIME = re.compile(rb'^\{"batch":\{.*?"time":"([^"]+)"', re.MULTILINE)
 
@@ -138,11 +140,16 @@ class WaitingClient:
 
 
 def drift(context: CaseContext) -> None:
-    """Run each clock at a different rate, some a hundred times too fast."""
-    for clock in context.clocks.values():
-        ahead_s = context.random.uniform(-HOUR_S, HOUR_S)
-        clock.set(ahead_s, rate=context.random.choice([0.01, 0.5, 0.99, 1.01, 2.0, 100.0]))
-    context.hold(lambda: None)
+    """Make each wall clock drift at its own rate, by changing its offset in small steps."""
+    drifts = {
+        clock: (context.random.uniform(-HOUR_S, HOUR_S), context.random.choice(DRIFT_RATES))
+        for clock in context.clocks.values()
+    }
+    started_at = time.monotonic()
+    while (elapsed_s := time.monotonic() - started_at) < context.hold_s:
+        for clock, (ahead_s, rate) in drifts.items():
+            clock.set(ahead_s + (rate - 1) * elapsed_s)
+        time.sleep(DRIFT_STEP_S)
 
 
 def far_future(context: CaseContext) -> None:

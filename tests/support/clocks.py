@@ -34,16 +34,21 @@ class NodeClock:
             "FAKETIME_FORCE_MONOTONIC_FIX": "0",
         }
 
-    def set(self, ahead_s: float, *, rate: float = 1.0) -> None:
-        """Set the wall clock's offset, and make it run `rate` times as fast."""
-        new = self._path.with_suffix(".new")
-        new.write_text(f"{ahead_s:+f} x{rate:g}\n")
-        os.replace(new, self._path)
+    def set(self, ahead_s: float) -> None:
+        """Set the wall clock's offset. The monotonic clock and timeouts are not affected."""
+        self._write(ahead_s, rate=1.0)
 
     def run_at(self, rate: float) -> None:
         """Make all clocks, including the monotonic one, run at `rate` from the next start."""
-        self.set(0, rate=rate)
+        self._write(0, rate=rate)
         fakes_all = rate != 1.0
         self._node.settings.pop("FAKETIME_DONT_FAKE_MONOTONIC", None)
         if not fakes_all:
             self._node.settings["FAKETIME_DONT_FAKE_MONOTONIC"] = "1"
+
+    def _write(self, ahead_s: float, *, rate: float) -> None:
+        # libfaketime divides `epoll` timeouts by the rate even if it leaves the monotonic clock
+        # alone, so a rate cannot simulate the drift of only the wall clock.
+        new = self._path.with_suffix(".new")
+        new.write_text(f"{ahead_s:+f} x{rate:g}\n")
+        os.replace(new, self._path)
