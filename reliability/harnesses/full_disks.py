@@ -130,7 +130,8 @@ class FullDisks:
         """Fill the disks, and wait until each node has reported that its disk is full.
 
         A secondary may delete files and so outlast the master, after which no write reaches it.
-        The disks are then filled again.
+        The disks are then filled again. A secondary that has every entry but fails to report a full
+        disk looks the same, so that fault is found only if it recurs until the deadline.
         """
         self._fill(method, random)
         waiting, filled_at = set(self.disks), time.monotonic()
@@ -152,7 +153,7 @@ class FullDisks:
         )
 
     def _have_outlasted_the_master(self, nodes: set[str]) -> bool:
-        """Return whether these secondaries have stored every entry of a master that is full."""
+        """Return whether these secondaries have every entry of a `disk-full` master."""
         health = {name: call("GET", f"{self.cluster.url(name)}/health").json() for name in NODES}
         return any(
             master["role"] == "master"
