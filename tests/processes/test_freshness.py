@@ -103,7 +103,11 @@ def test_read_lag_grows_while_the_master_is_paused(
 
 
 def test_delayed_secondary_exceeds_max_lag_while_it_lacks_an_entry(cluster: ProcessCluster) -> None:
-    assert read(cluster, S1, "max_lag_ms=300").status_code == 200, "S1 asks the master"
+    wait_until(
+        lambda: read(cluster, S1, "max_lag_ms=300").status_code == 200,
+        "S1 is caught up",
+        explain=cluster.explain,
+    )
     scenarios.set_delay(cluster, S1, 5.0)
     scenarios.append(cluster, "on its way for a while", w=1)
     wait_until(

@@ -60,8 +60,11 @@ def test_raised_election_timeout_outlasts_a_pause_but_not_a_crash(tmp_path: Path
         # A secondary reports no lag until the master has confirmed once that it is caught up.
         wait_until(lag, "the secondary reports its lag", explain=cluster.explain)
         cluster.master.send(signal.SIGSTOP)
+        lag_at_pause_s = float(lag())
         wait_until(
-            lambda: float(lag()) > 3, "twice the default timeout passes", explain=cluster.explain
+            lambda: float(lag()) > lag_at_pause_s + 3.2,
+            "twice the default timeout passes",
+            explain=cluster.explain,
         )
         cluster.master.send(signal.SIGCONT)
         assert cluster.current_master() == MASTER
