@@ -102,6 +102,7 @@ def jumps_while_appends_wait(context: CaseContext) -> None:
     context.cluster.kill(secondary)
     with WaitingClient(context.recording) as waiting:
         context.set_all(lambda: HOUR_S)
+        _check_last_contacts(context.cluster, master)  # The killed node's is from before the jump.
         short = client.append(["not for long"], w=3, timeout=0.3)
         context.set_all(lambda: -HOUR_S)
         also_short = client.append(["nor this"], w=3, timeout=0.3)
@@ -202,7 +203,7 @@ MONOTONIC_RATES: dict[Fault, tuple[float, ...]] = {
     mild_clock_rates: (0.7, 1.0, 1.4),
     extreme_clock_rates: (0.3, 1.0, 10.0),
 }
-"""The rates of the monotonic clocks for each fault.
+"""The rates of the monotonic clocks for each fault. Each node gets a different one.
 
 At a ratio of two, heartbeats seem 1 s apart instead of 0.5 s, well below the 2 s for SUSPECTED.
 """
@@ -220,9 +221,10 @@ def set_clocks(case: int, directory: Path, *, is_brief: bool = False) -> Counts:
     fault = FAULTS[case % len(FAULTS)]
     with HarnessCluster(directory, mode_of(case)) as cluster:
         clocks = {name: NodeClock(node) for name, node in cluster.node.items()}
-        for clock in clocks.values():
-            if fault in MONOTONIC_RATES:
-                clock.run_at(random.choice(MONOTONIC_RATES[fault]))
+        if fault in MONOTONIC_RATES:
+            rates = random.sample(MONOTONIC_RATES[fault], len(clocks))
+            for clock, rate in zip(clocks.values(), rates, strict=True):
+                clock.run_at(rate)
         cluster.start_all()
         with cluster.record() as recording:
             hold_s = 0.5 if is_brief else random.uniform(2, 6)
@@ -285,18 +287,24 @@ def _changes(cluster: HarnessCluster) -> Counter[str]:
     return Counter({name: len(each) for name, each in changes.items()})
 
 
-def _check_reported_ages(cluster: HarnessCluster) -> None:
-    """Check that the ages that nodes report do not come from a wall clock."""
-    for one in _secondary_statuses(cluster):
+def _check_last_contacts(cluster: HarnessCluster, master: str) -> None:
+    """Check that the master does not measure the time since a contact with its wall clock."""
+    for one in cluster.secondary_reports(master).values():
         silent_s = one["last_contact_s"]
         if not isinstance(silent_s, float) or not 0 <= silent_s < IMPLAUSIBLE_S:
             raise Violation(f"R11: {one['url']} was last contacted {silent_s} s ago")
-    for name in cluster.by_role()[1:]:
+
+
+def _check_reported_ages(cluster: HarnessCluster) -> None:
+    """Check that the ages that nodes report do not come from a wall clock."""
+    master, *secondaries = cluster.by_role()
+    _check_last_contacts(cluster, master)
+    for name in secondaries:
         response = call(
             "GET", f"{cluster.url(name)}/logs?last=1&max_lag_ms={IMPLAUSIBLE_S * 1000:.0f}"
         )
-        lag_s = response.headers.get("log-lag", "0")
-        if response.status_code != 200 or not 0 <= float(lag_s) < IMPLAUSIBLE_S:
+        lag_s = response.headers.get("log-lag")
+        if response.status_code != 200 or lag_s is None or not 0 <= float(lag_s) < IMPLAUSIBLE_S:
             raise Violation(f"R11: {name} reports a lag of {lag_s} s: {response.text[:200]}")
 
 

@@ -130,8 +130,9 @@ class FullDisks:
         """Fill the disks, and wait until each node has reported that its disk is full.
 
         A secondary may delete files and so outlast the master, after which no write reaches it.
-        The disks are then filled again. A secondary that has every entry but fails to report a full
-        disk looks the same, so that fault is found only if it recurs until the deadline.
+        The disks are then filled again. This check cannot distinguish such a secondary from one
+        that has every entry but fails to report its full disk. It finds that bug only if the bug
+        recurs after every refill.
         """
         self._fill(method, random)
         waiting, filled_at = set(self.disks), time.monotonic()

@@ -39,7 +39,11 @@ class NodeClock:
         self._write(ahead_s, rate=1.0)
 
     def run_at(self, rate: float) -> None:
-        """Make all clocks, including the monotonic one, run at `rate` from the next start."""
+        """Make all clocks, including the monotonic one, run at `rate` from the next start.
+
+        At a rate other than 1, libfaketime keeps the timed waits of threads from expiring. The
+        event loop's timers work, but a disk worker would never retry a failed write.
+        """
         self._write(0, rate=rate)
         fakes_all = rate != 1.0
         self._node.settings.pop("FAKETIME_DONT_FAKE_MONOTONIC", None)
