@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 from random import Random
 from typing import Self
@@ -102,7 +102,7 @@ def jumps_while_appends_wait(context: CaseContext) -> None:
     context.cluster.kill(secondary)
     with WaitingClient(context.recording) as waiting:
         context.set_all(lambda: HOUR_S)
-        _check_last_contacts(context.cluster, master)  # The killed node's is from before the jump.
+        reports = context.cluster.secondary_reports(master)
         short = client.append(["not for long"], w=3, timeout=0.3)
         context.set_all(lambda: -HOUR_S)
         also_short = client.append(["nor this"], w=3, timeout=0.3)
@@ -114,6 +114,10 @@ def jumps_while_appends_wait(context: CaseContext) -> None:
     outcomes = [short.outcome, also_short.outcome, again.outcome, waiting.outcome]
     if outcomes != ["pending", "pending", "ok", "ok"] or again.first_id != first.first_id:
         raise Violation(f"P6, R11: {outcomes}, {first} and {again}")
+    # The last contact was before the jump. A master that was only just elected may have had none.
+    silent_s = reports[secondary]["last_contact_s"]
+    if silent_s is not None and not 0 <= silent_s < IMPLAUSIBLE_S:
+        raise Violation(f"R11: the killed secondary was last contacted {silent_s} s ago")
 
 
 class WaitingClient:
@@ -203,7 +207,7 @@ MONOTONIC_RATES: dict[Fault, tuple[float, ...]] = {
     mild_clock_rates: (0.7, 1.0, 1.4),
     extreme_clock_rates: (0.3, 1.0, 10.0),
 }
-"""The rates of the monotonic clocks for each fault. Each node gets a different one.
+"""The rates of the monotonic clocks for each fault. The nodes never all have the same one.
 
 At a ratio of two, heartbeats seem 1 s apart instead of 0.5 s, well below the 2 s for SUSPECTED.
 """
@@ -222,7 +226,8 @@ def set_clocks(case: int, directory: Path, *, is_brief: bool = False) -> Counts:
     with HarnessCluster(directory, mode_of(case)) as cluster:
         clocks = {name: NodeClock(node) for name, node in cluster.node.items()}
         if fault in MONOTONIC_RATES:
-            rates = random.sample(MONOTONIC_RATES[fault], len(clocks))
+            mixes = product(MONOTONIC_RATES[fault], repeat=len(clocks))
+            rates = random.choice([mix for mix in mixes if len(set(mix)) > 1])
             for clock, rate in zip(clocks.values(), rates, strict=True):
                 clock.run_at(rate)
         cluster.start_all()
@@ -287,19 +292,13 @@ def _changes(cluster: HarnessCluster) -> Counter[str]:
     return Counter({name: len(each) for name, each in changes.items()})
 
 
-def _check_last_contacts(cluster: HarnessCluster, master: str) -> None:
-    """Check that the master does not measure the time since a contact with its wall clock."""
-    for one in cluster.secondary_reports(master).values():
+def _check_reported_ages(cluster: HarnessCluster) -> None:
+    """Check that the ages that nodes report do not come from a wall clock."""
+    for one in _secondary_statuses(cluster):
         silent_s = one["last_contact_s"]
         if not isinstance(silent_s, float) or not 0 <= silent_s < IMPLAUSIBLE_S:
             raise Violation(f"R11: {one['url']} was last contacted {silent_s} s ago")
-
-
-def _check_reported_ages(cluster: HarnessCluster) -> None:
-    """Check that the ages that nodes report do not come from a wall clock."""
-    master, *secondaries = cluster.by_role()
-    _check_last_contacts(cluster, master)
-    for name in secondaries:
+    for name in cluster.by_role()[1:]:
         response = call(
             "GET", f"{cluster.url(name)}/logs?last=1&max_lag_ms={IMPLAUSIBLE_S * 1000:.0f}"
         )
