@@ -7,9 +7,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
-from reliability import small_segments
+from reliability import patch_wrapper
+from reliability.credentials import Credentials
+from reliability.features.trims import RETENTION_OPTIONS, RETENTION_PATCHES
 from reliability.harness import Mode, Violation
 from reliability.recording import Recording, RecordingClient
+from replog.tokens import add_token
+from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call
 from tests.support.waiting import wait_until
 
@@ -20,6 +24,10 @@ class HarnessCluster(ProcessCluster):
     Args:
         options: The options of every node, because any of them may become the master.
         has_small_segments: Whether segments have 64 KiB, so that a short run can trim some.
+        is_production: Whether a cluster with failover also has TLS, tokens and automatic retention.
+
+    Attributes:
+        authority: The issuer of the nodes' certificate, or None without TLS.
     """
 
     def __init__(
@@ -29,20 +37,33 @@ class HarnessCluster(ProcessCluster):
         *,
         options: Sequence[str] = (),
         has_small_segments: bool = True,
+        is_production: bool = False,
     ) -> None:
         self.has_failover = mode is Mode.FAILOVER
+        self._has_retention = is_production and self.has_failover
+        self._patches = ("small_segments",) if has_small_segments else ()
+        self.authority, token = None, None
+        if is_production and self.has_failover:
+            self.authority = Authority(directory / "tls")
+            self.authority.certify("IP:127.0.0.1")
+            tokens = str(directory / "tokens")
+            add_token(tokens, "nodes", "node")
+            token = add_token(tokens, "harness", "admin")
+            options = (*options, "--tokens", tokens, *RETENTION_OPTIONS)
+            self._patches += RETENTION_PATCHES
         super().__init__(
             directory,
             failover=self.has_failover,
             master_options=options,
             secondary_options=dict.fromkeys((S1, S2), options) if self.has_failover else None,
+            token=token,
+            authority=self.authority,
         )
         self._directory = directory
         self._has_small_segments = has_small_segments
 
     def start(self, node: str, *, delay_s: float | None = None) -> None:
-        if self._has_small_segments:
-            small_segments.apply_to(self.node[node])
+        patch_wrapper.apply_to(self.node[node], self._patches)
         super().start(node, delay_s=delay_s)
 
     def start_all(self) -> Self:
@@ -59,6 +80,8 @@ class HarnessCluster(ProcessCluster):
             self.urls,
             has_failover=self.has_failover,
             has_small_segments=self._has_small_segments,
+            has_retention=self._has_retention,
+            credentials=Credentials(self.token, self.tls),
         )
 
     def by_role(self) -> tuple[str, ...]:
@@ -99,5 +122,9 @@ class HarnessCluster(ProcessCluster):
     def secondary_reports(self, master: str) -> dict[str, dict]:
         """Return what `GET /health` on `master` says about each secondary, by name."""
         names = {node.url: name for name, node in self.node.items()}
-        health = call("GET", f"{self.node[master].url}/health").json()
-        return {names[report["url"]]: report for report in health.get("secondaries") or ()}
+        reports = self.health(master).get("secondaries") or ()
+        return {names[report["url"]]: report for report in reports}
+
+    def health(self, node: str) -> dict:
+        """Return the node's `GET /health`. The request bypasses any proxy that `url` names."""
+        return call("GET", f"{self.node[node].url}/health", token=self.token, tls=self.tls).json()

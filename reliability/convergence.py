@@ -20,7 +20,7 @@ from reliability.history_check import (
     assert_no_defects,
 )
 from reliability.recording import Recording, RecordingClient
-from tests.support.cluster import Cluster, Node, ProcessCluster, call, verify
+from tests.support.cluster import Cluster, Node, ProcessCluster, verify
 from tests.support.waiting import DEADLINE_S, wait_until
 
 CONVERGENCE_TIMEOUT_S = 60.0
@@ -83,7 +83,7 @@ def settle(
             if message not in (read.messages or ()):
                 raise Violation(f"P5: {node} lacks the entry {message!r}")
             recording.trims.check_start(read.first, node, is_final=True)
-            state = call("GET", f"{cluster.url(node)}{consumers.PATH}").raise_for_status().json()
+            state = cluster.request(node, "GET", consumers.PATH).raise_for_status().json()
             recording.consumer.check(state, node)
 
 
@@ -99,10 +99,11 @@ def exercise_features(cluster: Cluster, client: RecordingClient) -> None:
     """Use each feature until it has succeeded once, so that no run passes without it."""
     recording, random = client.recording, Random(0)
     recording.trims.release_all()
+    trim = ("a trim is confirmed", lambda: recording.trims.exercise(client, random))
     for description, exercise in (
         ("a condition holds", lambda: recording.topics.exercise(client, random)),
         ("a dead letter is committed", lambda: recording.consumer.exercise(client)),
-        ("a trim is confirmed", lambda: recording.trims.exercise(client, random)),
+        *[trim] * (2 if recording.trims.has_retention else 1),  # the two kinds take turns
         # This commits the last offset, which the master would otherwise write at any later time.
         ("a lease is granted", lambda: recording.consumer.take_lease(client)),
     ):
@@ -157,7 +158,7 @@ def _committed_log(cluster: Cluster, node: str) -> str | None:
 
 
 def _health(cluster: Cluster, node: str, *, timeout_s: float = DEADLINE_S) -> dict:
-    return json.loads(call("GET", f"{cluster.url(node)}/health", timeout_s=timeout_s).content)
+    return json.loads(cluster.request(node, "GET", "/health", timeout_s=timeout_s).content)
 
 
 def record_disks(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import count
@@ -36,11 +37,24 @@ class PendingAppend:
             next(_numbers), recording.now(), "unknown", list(messages), w, key=key
         )
         self._node = node or recording.master
-        host = self._node.removeprefix("http://")
-        self._connection = http.client.HTTPConnection(host, timeout=timeout_s)
-        post = Post.of(messages, w=w, key=key)
-        with suppress(OSError):  # the outcome then stays "unknown"
-            self._connection.request("POST", post.path, post.body, dict(post.headers))
+        self._connection = recording.credentials.connection(self._node, timeout_s=timeout_s)
+        if self._connect():
+            post = Post.of(messages, w=w, key=key)
+            headers = {**post.headers, **recording.credentials.headers}
+            with suppress(OSError):  # the outcome then stays "unknown"
+                self._connection.request("POST", post.path, post.body, headers)
+
+    def _connect(self) -> bool:
+        """Open the connection, and return whether that succeeded."""
+        try:
+            self._connection.connect()
+            if isinstance(self._connection.sock, ssl.SSLSocket):
+                # This reads the session tickets, which `is_answered` would take for a response.
+                self._connection.request("GET", "/livez")
+                self._connection.getresponse().read()
+        except (OSError, http.client.HTTPException):
+            self._connection.close()
+        return self.was_connected
 
     @property
     def was_connected(self) -> bool:

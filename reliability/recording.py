@@ -18,6 +18,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from reliability.credentials import Credentials
 from reliability.features.consumers import Consumer
 from reliability.features.topics import Topics
 from reliability.features.trims import Trims
@@ -79,16 +80,23 @@ class Recording:
         *,
         has_failover: bool = False,
         has_small_segments: bool = False,
+        has_retention: bool = False,
+        credentials: Credentials | None = None,
     ) -> None:
         self.path = path
         self.nodes = list(nodes)
         self.has_failover = has_failover
+        self.credentials = credentials or Credentials()
         self.writable_nodes = self.nodes if has_failover else self.nodes[:1]
         self.master = self.nodes[0]
         self.highest_id = 0
         self.topics = Topics()
         self.consumer = Consumer()
-        self.trims = Trims(path.with_name("archive"), has_small_segments=has_small_segments)
+        self.trims = Trims(
+            path.with_name("archive"),
+            has_small_segments=has_small_segments,
+            has_retention=has_retention,
+        )
         self._file = path.open("wb")
         self._lock = threading.Lock()
         self._started_at = time.monotonic()
@@ -282,10 +290,10 @@ class RecordingClient:
     ) -> Response | None:
         """Return the response, or None if it was incomplete."""
         self.last_response = None
+        credentials = self.recording.credentials
         connection = self._connections.get(node)
         if connection is None:
-            host = node.removeprefix("http://")
-            connection = http.client.HTTPConnection(host, timeout=self._timeout_s)
+            connection = credentials.connection(node, timeout_s=self._timeout_s)
             self._connections[node] = connection
         self.was_connected = self._is_unanswered = False
         try:
@@ -293,7 +301,7 @@ class RecordingClient:
                 connection.connect()
             self.was_connected = self._is_unanswered = True
             connection.sock.settimeout(self._timeout_s if give_up_s is None else give_up_s)
-            connection.request(method, path, body, dict(headers))
+            connection.request(method, path, body, {**headers, **credentials.headers})
             response = connection.getresponse()
             data = response.read()
         except (OSError, http.client.HTTPException) as error:

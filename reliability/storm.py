@@ -15,7 +15,7 @@ import httpx2
 from reliability.clusters import HarnessCluster
 from reliability.convergence import record_disks
 from reliability.recording import Recording
-from tests.support.cluster import call, wait_live
+from tests.support.cluster import wait_live
 from tests.support.waiting import wait_until
 
 SUSPECTED_S, UNHEALTHY_S = 2.0, 5.0
@@ -134,7 +134,7 @@ class Storm:
     def delay(self, node: str, seconds: float) -> None:
         """Set the injected delay of a running node (R12), unless it has been elected master."""
         body = json.dumps({"seconds": seconds})
-        response = call("PUT", f"{self.cluster.url(node)}/delay", body=body)
+        response = self.cluster.request(node, "PUT", "/delay", body)
         if self.cluster.has_failover and "/problems/not-a-secondary" in response.text:
             return
         assert response.status_code == 200, response.text
@@ -169,7 +169,7 @@ class Storm:
     def _health_of(self, node: str) -> str:
         """Return the master's view of a secondary's health."""
         try:
-            response = call("GET", f"{self.recording.master}/health", timeout_s=2)
+            response = self.cluster.request(self.master, "GET", "/health", timeout_s=2)
         except httpx2.TransportError:
             return "unknown"
         each = json.loads(response.content).get("secondaries") or ()

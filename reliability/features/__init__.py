@@ -4,5 +4,5 @@ PURE.
 
 topics     topic reads and conditional appends
 consumers  leases, offsets and dead letters
-trims      deletion of old segments
+trims      deletion of old segments, manually and by retention
 """

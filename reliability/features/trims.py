@@ -18,9 +18,18 @@ if TYPE_CHECKING:
 PADDING = "." * 24_000
 """A third of a small segment."""
 
+ARCHIVE_CONSUMER = "archive"
+RETENTION_OPTIONS = ("--keep-entries", "1", "--keep-for", ARCHIVE_CONSUMER)
+"""Settings with which only the offset of `ARCHIVE_CONSUMER` limits what retention deletes."""
+RETENTION_PATCHES = ("no_minimum_age", "frequent_retention")
+
 
 class Trims:
     """The trims of one run. One thread at a time trims, and any thread may call `retain`.
+
+    Args:
+        has_retention: Whether the nodes have `RETENTION_OPTIONS` and `RETENTION_PATCHES`. Automatic
+            retention then takes turns with `POST /trim`.
 
     Attributes:
         archive: The directory with a copy of every segment before `requested_id`.
@@ -28,11 +37,15 @@ class Trims:
         acknowledged_id: The highest log start that was confirmed. Every node must reach it.
     """
 
-    def __init__(self, archive: Path, *, has_small_segments: bool) -> None:
+    def __init__(
+        self, archive: Path, *, has_small_segments: bool, has_retention: bool = False
+    ) -> None:
         self.archive = archive
         self.requested_id = 1
         self.acknowledged_id = 1
         self._has_small_segments = has_small_segments
+        self.has_retention = has_retention
+        self._is_turn_of_retention = has_retention
         self._retained_after: dict[Hashable, int] = {}
         self._lock = threading.Lock()
         self._numbers = count()
@@ -61,6 +74,8 @@ class Trims:
         """
         recording = client.recording
         node = random.choice(recording.nodes)
+        if self._is_turn_of_retention and self.requested_id > self.acknowledged_id:
+            return self._await_retention(client, node)
         listing = client.request(node, "GET", "/segments")
         if listing is None or listing.status != 200:
             return False
@@ -71,6 +86,10 @@ class Trims:
                 break
             first_id = segment["last"] + 1
         if first_id > self.acknowledged_id:
+            if not self._request(client, first_id):
+                return False
+            if self._is_turn_of_retention:
+                return self._await_retention(client, node)
             return self._trim(client, first_id)
         if self._has_small_segments and self._deletable_id(client) > 0:
             client.append([f"fills a segment {next(self._numbers)}{PADDING}"], w=1)
@@ -90,20 +109,40 @@ class Trims:
             path.with_suffix(".new").rename(path)
         return True
 
-    def _trim(self, client: RecordingClient, first_id: int) -> bool:
+    def _request(self, client: RecordingClient, first_id: int) -> bool:
+        """Allow the log to start at `first_id`, unless an earlier entry is retained."""
         with self._lock:
             if first_id - 1 > self._deletable_id(client):
                 return False
             self.requested_id = max(self.requested_id, first_id)
+            return True
+
+    def _await_retention(self, client: RecordingClient, node: str) -> bool:
+        """Return whether retention has trimmed to `requested_id`. If not, allow it to."""
+        health = client.request(node, "GET", "/health")
+        first_id = json.loads(health.body)["first_id"] if health and health.status == 200 else 0
+        if first_id >= self.requested_id:
+            self._confirm(self.requested_id, first_id, f"the health of {node}")
+            client.recording.count("trims by retention")
+            return True
+        if self._request(client, self.requested_id):
+            # Retention keeps the segment that contains the offset.
+            offset = {"handled_id": self.requested_id}
+            client.request_master("PUT", f"/consumers/{ARCHIVE_CONSUMER}", offset)
+        return False
+
+    def _trim(self, client: RecordingClient, first_id: int) -> bool:
         response = client.request_master("POST", "/trim", {"to": first_id})
         if response is None or response.status != 200:
             return False
-        self.acknowledged_id = first_id
-        self.check_start(
-            json.loads(response.body)["first"], "the response to a trim", is_final=True
-        )
+        self._confirm(first_id, json.loads(response.body)["first"], "the response to a trim")
         client.recording.count("trims")
         return True
+
+    def _confirm(self, first_id: int, reported_id: int, source: str) -> None:
+        self.acknowledged_id = first_id
+        self.check_start(reported_id, source, is_final=True)
+        self._is_turn_of_retention = self.has_retention and not self._is_turn_of_retention
 
     def check_start(self, first_id: int, source: str, *, is_final: bool = False) -> None:
         """Raise Violation if a log that starts at `first_id` was trimmed too far.

@@ -21,7 +21,7 @@ from reliability.convergence import converge_and_check, snapshot_disks
 from reliability.harness import Counts, Harness, Violation, mode_of
 from reliability.recording import Recording, RecordingClient
 from reliability.workload import Clients
-from tests.support.cluster import MASTER, S1, S2, call, wait_live
+from tests.support.cluster import MASTER, S1, S2, wait_live
 from tests.support.heartbeats import wait_for_heartbeats
 from tests.support.prerequisites import ROOT
 from tests.support.small_disk import SmallDisk, small_disk
@@ -48,7 +48,9 @@ def run_full(case: int, directory: Path) -> Counts:
             for name in full_nodes
         }
         cluster = stack.enter_context(
-            HarnessCluster(directory, mode_of(case), has_small_segments=has_small_segments)
+            HarnessCluster(
+                directory, mode_of(case), has_small_segments=has_small_segments, is_production=True
+            )
         )
         check_first_start_on_a_full_disk(cluster, disks, full_nodes[-1])
         cluster.start_all()
@@ -155,7 +157,7 @@ class FullDisks:
 
     def _have_outlasted_the_master(self, nodes: set[str]) -> bool:
         """Return whether these secondaries have every entry of a `disk-full` master."""
-        health = {name: call("GET", f"{self.cluster.url(name)}/health").json() for name in NODES}
+        health = {name: self.cluster.health(name) for name in NODES}
         return any(
             master["role"] == "master"
             and master["status"] == "disk-full"
@@ -201,8 +203,7 @@ class FullDisks:
     def _check_available(self) -> None:
         """Check that operations that do not need the full disks still work."""
         # A full node may apply an earlier trim late, which aborts a read of deleted entries.
-        urls = [self.cluster.url(node) for node in self.cluster.nodes]
-        first_id = max(call("GET", f"{url}/health").json()["first_id"] for url in urls)
+        first_id = max(self.cluster.health(node)["first_id"] for node in self.cluster.nodes)
         for node in self.cluster.nodes:
             read = self.client.read(self.cluster.url(node), first=first_id)
             if read.outcome != "ok":
@@ -275,7 +276,7 @@ class FullDisks:
         )
 
     def _status(self, node: str) -> str:
-        return str(call("GET", f"{self.cluster.url(node)}/health").json()["status"])
+        return str(self.cluster.health(node)["status"])
 
     def _probe(self) -> str:
         self._probes += 1

@@ -22,7 +22,7 @@ from reliability.convergence import converge_and_check, snapshot_disks
 from reliability.harness import Counts, Harness, Mode, Violation, mode_of
 from reliability.recording import Recording, RecordingClient
 from reliability.workload import Clients
-from tests.support.cluster import Node, ProcessCluster, call
+from tests.support.cluster import call
 from tests.support.network import Network, Proxy
 from tests.support.proxy_routing import route
 from tests.support.scenarios import LONG_S
@@ -41,12 +41,13 @@ class ProxiedCluster(HarnessCluster):
     """A cluster whose connections between nodes, and from clients, all go through proxies."""
 
     def __init__(self, directory: Path, mode: Mode, network: Network, *, quorum: bool) -> None:
-        super().__init__(directory, mode, options=("--quorum", "majority") if quorum else ())
+        options = ("--quorum", "majority") if quorum else ()
+        super().__init__(directory, mode, options=options, is_production=True)
         self.client_proxies = {name: network.proxy(node.port) for name, node in self.node.items()}
         self.peer_proxies = route(self, network)
 
     def url(self, node: str) -> str:
-        return self.client_proxies[node].url
+        return self.client_proxies[node].url.replace("http", self.node[node].scheme, 1)
 
     def dial(self, source: str, target: str) -> Proxy:
         """Return the proxy of the connections that `source` opens to `target`."""
@@ -135,7 +136,7 @@ def _check_read(context: CaseContext, node: str, *, expects_no_master: bool) -> 
     client = RecordingClient(context.recording, 90, timeout_s=LONG_S)
     trims = context.recording.trims
     trims.retain(client)  # A trim aborts a read of the deleted entries.
-    committed_id = call("GET", f"{url}/health").json()["committed_id"]
+    committed_id = context.cluster.health(node)["committed_id"]
     # Trims continue during the partition, and may be far beyond this node's last entry.
     read = client.read(url, first=max(1, min(trims.requested_id, committed_id)))
     trims.release(client)
@@ -378,7 +379,7 @@ def _heal(context: CaseContext, network: Network, name: str) -> float:
     return took_s
 
 
-def wait_recovered(cluster: ProcessCluster, recording: Recording) -> float:
+def wait_recovered(cluster: HarnessCluster, recording: Recording) -> float:
     """Wait until an append to all nodes succeeds and all are healthy, and return the seconds."""
     started_at = time.monotonic()
     client = RecordingClient(recording, 92, timeout_s=LONG_S)
@@ -386,16 +387,16 @@ def wait_recovered(cluster: ProcessCluster, recording: Recording) -> float:
 
     def has_recovered() -> bool:
         append = client.append([f"healed? {next(numbers)}"], w=3, timeout=1.0)
-        return append.outcome == "ok" and all(map(_is_healthy, cluster.node.values()))
+        return append.outcome == "ok" and all(_is_healthy(cluster, node) for node in cluster.nodes)
 
     wait_until(has_recovered, "the cluster has recovered", explain=cluster.explain)
     client.close()
     return time.monotonic() - started_at
 
 
-def _is_healthy(node: Node) -> bool:
+def _is_healthy(cluster: HarnessCluster, node: str) -> bool:
     try:
-        health = json.loads(call("GET", f"{node.url}/health").content)
+        health = cluster.health(node)
     except httpx2.TransportError:
         return False
     each = [one["health"] for one in health.get("secondaries") or ()]

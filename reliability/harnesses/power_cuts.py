@@ -213,7 +213,9 @@ def cluster_with_power(case: int, directory: Path, *patches: str) -> Iterator[Po
     """Start a cluster. Two thirds of the cases use small segments, and a quarter avoid tmpfs."""
     with (
         power_disks(directory, NODES, in_memory=case % 4 < 3) as disks,
-        HarnessCluster(directory, mode_of(case), has_small_segments=case % 3 != 2) as cluster,
+        HarnessCluster(
+            directory, mode_of(case), has_small_segments=case % 3 != 2, is_production=True
+        ) as cluster,
         cluster.record() as recording,
     ):
         for node in cluster.node.values():

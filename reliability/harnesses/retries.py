@@ -20,7 +20,7 @@ from reliability.recording import RecordingClient, summarize
 from reliability.storm import Storm
 from reliability.workload import Clients
 from replog.history.records import AppendRecord
-from tests.support.cluster import call, wait_live
+from tests.support.cluster import wait_live
 from tests.support.waiting import DEADLINE_S, wait_until
 
 RETRIES = 50
@@ -48,7 +48,7 @@ def run_retries(case: int, directory: Path) -> Counts:
             or the master kept a waiter slot for a disconnected client.
     """
     random = Random(f"retries {case}")
-    with HarnessCluster(directory, mode_of(case), options=LIMITS) as cluster:
+    with HarnessCluster(directory, mode_of(case), options=LIMITS, is_production=True) as cluster:
         cluster.start_all()
         with cluster.record() as recording:
             storm = Storm(cluster, recording, random)
@@ -252,7 +252,7 @@ def _fill(
                         f"{summarize(line)}"
                     )
                 sent[index] = send(index)
-        visible = call("GET", f"{storm.recording.master}/logs?last={2 * slots}").text
+        visible = cluster.request(storm.master, "GET", f"/logs?last={2 * slots}").text
         return all(f"{name} {index}." in visible for index in range(slots))
 
     wait_until(are_stored, f"{slots} appends are stored and waiting", explain=cluster.explain)

@@ -18,7 +18,7 @@ from reliability.storm import Storm
 from reliability.workload import Clients
 from replog import Client, ClientError
 from replog.history.records import AppendRecord
-from tests.support.cluster import Cluster, call, wait_live
+from tests.support.cluster import Cluster, wait_live
 from tests.support.waiting import wait_until
 
 
@@ -31,13 +31,16 @@ def run_restart(case: int, directory: Path) -> Counts:
     during startup. Users of the package's client must see no errors.
     """
     random = Random(f"rolling-restarts {case}")
-    with HarnessCluster(directory, mode_of(case)) as cluster:
+    with HarnessCluster(directory, mode_of(case), is_production=True) as cluster:
         cluster.start_all()
         with cluster.record() as recording:
             storm = Storm(cluster, recording, random)
             with (
                 Clients(
-                    recording, seed=case, clients=5, client_loops=[use_client_library]
+                    recording,
+                    seed=case,
+                    clients=5,
+                    client_loops=[partial(use_client_library, cluster)],
                 ) as clients,
                 ExitStack() as on_failure,
             ):
@@ -92,7 +95,7 @@ def restart_with_a_waiting_append(storm: Storm) -> None:
     message = f"waits for {secondary} while {master} stops"
     sent = PendingAppend(recording, [message], w=len(cluster.nodes), node=cluster.url(master))
     wait_until(
-        lambda: message in call("GET", f"{cluster.url(master)}/logs?from={after_id + 1}").text,
+        lambda: message in cluster.request(master, "GET", f"/logs?from={after_id + 1}").text,
         "the waiting append is stored",
         explain=cluster.explain,
     )
@@ -109,12 +112,15 @@ def restart_with_a_waiting_append(storm: Storm) -> None:
         storm.start(node)
 
 
-def use_client_library(client: RecordingClient, random: Random, stopping: threading.Event) -> None:
+def use_client_library(
+    cluster: HarnessCluster, client: RecordingClient, random: Random, stopping: threading.Event
+) -> None:
     """Append and read back with `replog.Client`. Any client error is a violation."""
     recording = client.recording
     count = 0
     recording.trims.retain(client)
-    with Client(recording.nodes, retry_for=60) as library:
+    ca = cluster.authority.file if cluster.authority else None
+    with Client(recording.nodes, token=cluster.token, ca=ca, retry_for=60) as library:
         while not stopping.is_set():
             message = f"package-{count}"
             w = random.choice((1, 2, 3))

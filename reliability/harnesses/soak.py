@@ -75,7 +75,7 @@ def soak(
     """
     random = Random(f"soak {case}")
     with HarnessCluster(
-        directory, mode_of(case), options=OPTIONS, has_small_segments=False
+        directory, mode_of(case), options=OPTIONS, has_small_segments=False, is_production=True
     ) as cluster:
         cluster.start_all()
         spared = cluster.nodes[case % len(cluster.nodes)]
@@ -196,11 +196,12 @@ def work_half_the_time(
 
 def subscribe(client: RecordingClient, random: Random, stopping: threading.Event) -> None:
     """Repeatedly open a stream on a random node, read a few lines and disconnect."""
+    credentials = client.recording.credentials
+    headers = {"accept": "application/x-ndjson", **credentials.headers}
     while not stopping.is_set():
-        host = random.choice(client.recording.nodes).removeprefix("http://")
-        connection = http.client.HTTPConnection(host, timeout=2)
+        connection = credentials.connection(random.choice(client.recording.nodes), timeout_s=2)
         with suppress(OSError, http.client.HTTPException):
-            connection.request("GET", "/logs/stream", headers={"accept": "application/x-ndjson"})
+            connection.request("GET", "/logs/stream", headers=headers)
             response = connection.getresponse()
             for _ in range(random.randrange(20)):
                 response.readline()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,8 +12,12 @@ from reliability.convergence import converge_and_check
 from reliability.disks import DiskContents, read_disk
 from reliability.features.consumers import Consumer
 from reliability.features.topics import Condition, TopicRead, Topics
-from reliability.features.trims import Trims
+from reliability.features.trims import PADDING, Trims
 from reliability.harness import Mode, Violation
+from reliability.recording import RecordingClient
+from tests.support.cluster import MASTER, call
+from tests.support.patched import patch
+from tests.support.waiting import wait_until
 
 LOG = DiskContents(["a", "b", "c", "d"], {1: "t", 3: "t"}, is_intact=True)
 
@@ -92,3 +97,36 @@ def test_every_run_uses_each_feature_and_checks_the_trimmed_entries(
     assert (
         len(read_disk(cluster.master.data, recording.trims.archive).messages) == counts["entries"]
     )
+
+
+@pytest.mark.processes
+def test_production_run_uses_tls_tokens_and_both_kinds_of_trim(tmp_path: Path) -> None:
+    with (
+        HarnessCluster(tmp_path, Mode.FAILOVER, is_production=True) as cluster,
+        cluster.record() as recording,
+    ):
+        cluster.start_all()
+        url = f"https://127.0.0.1:{cluster.master.port}/logs"
+        assert call("GET", url, tls=cluster.tls).status_code == 401
+        counts = converge_and_check(cluster, recording)
+    assert (counts["trims"], counts["trims by retention"]) == (1, 1)
+
+
+@pytest.mark.processes
+def test_retention_that_does_not_wait_for_its_consumer_is_detected(tmp_path: Path) -> None:
+    with (
+        HarnessCluster(tmp_path, Mode.FAILOVER, is_production=True) as cluster,
+        cluster.record() as recording,
+        closing(RecordingClient(recording, 0)) as client,
+    ):
+        for node in cluster.node.values():
+            patch(node, "ignores_keep_for")
+        cluster.start_all()
+
+        def is_trimmed() -> bool:
+            client.append([f"{recording.now():.6f}{PADDING}"], w=1)
+            return cluster.health(MASTER)["first_id"] > 1
+
+        wait_until(is_trimmed, "the log is trimmed", explain=cluster.explain)
+        with pytest.raises(Violation, match="but trims requested"):
+            client.read(cluster.url(MASTER))

@@ -47,6 +47,17 @@ class Cluster(Protocol):
 
     def url(self, node: str) -> str: ...
 
+    def request(
+        self,
+        node: str,
+        method: str,
+        path: str,
+        body: str | None = None,
+        *,
+        timeout_s: float = DEADLINE_S,
+    ) -> httpx2.Response:
+        """Make one request to `node`, with the cluster's token and CA."""
+
     def start(self, node: str) -> None:
         """Start a stopped node, without waiting for it to become ready."""
 
@@ -220,7 +231,7 @@ class ProcessCluster:
         authority: Authority | None = None,
     ) -> None:
         self.token = token
-        self._tls = ssl.create_default_context(cafile=authority.file) if authority else UNUSED_TLS
+        self.tls = ssl.create_default_context(cafile=authority.file) if authority else UNUSED_TLS
         ports = free_ports(secondaries + 1)
         options = secondary_options or {}
         common_options = ["--failover", "new", "--write-concern", "majority"] if failover else []
@@ -283,6 +294,18 @@ class ProcessCluster:
     def url(self, node: str) -> str:
         return self.node[node].url
 
+    def request(
+        self,
+        node: str,
+        method: str,
+        path: str,
+        body: str | None = None,
+        *,
+        timeout_s: float = DEADLINE_S,
+    ) -> httpx2.Response:
+        url = f"{self.url(node)}{path}"
+        return call(method, url, body=body, timeout_s=timeout_s, token=self.token, tls=self.tls)
+
     def start(self, node: str, *, delay_s: float | None = None) -> None:
         self.node[node].start(*([] if delay_s is None else ["--delay", str(delay_s)]))
 
@@ -321,21 +344,8 @@ class ProcessCluster:
         return self
 
     def wait_ready(self, node: str, probe: str = "/readyz") -> None:
-        is_ready = partial(responds, f"{self.url(node)}{probe}", tls=self._tls)
+        is_ready = partial(responds, f"{self.url(node)}{probe}", tls=self.tls)
         wait_until(is_ready, f"{node} is ready", explain=self.explain)
-
-    def request(
-        self,
-        node: str,
-        method: str,
-        path: str,
-        body: str | None = None,
-        *,
-        timeout_s: float = DEADLINE_S,
-    ) -> httpx2.Response:
-        """Make one request to `node`, with the cluster's token and CA."""
-        url = f"{self.url(node)}{path}"
-        return call(method, url, body=body, timeout_s=timeout_s, token=self.token, tls=self._tls)
 
     def wait_voting(self, *nodes: str) -> None:
         """Wait until these nodes (default: all) know that they vote in a committed membership.
@@ -429,6 +439,12 @@ def _hashes(directory: Path) -> dict[str, str]:
 
 def wait_live(cluster: Cluster, node: str) -> None:
     """Wait until the node responds to `GET /livez`, regardless of the other nodes."""
-    wait_until(
-        lambda: responds(f"{cluster.url(node)}/livez"), f"{node} is live", explain=cluster.explain
-    )
+
+    def is_live() -> bool:
+        try:
+            response = cluster.request(node, "GET", "/livez", timeout_s=PROBE_TIMEOUT_S)
+        except httpx2.TransportError:
+            return False
+        return response.status_code == 200
+
+    wait_until(is_live, f"{node} is live", explain=cluster.explain)

@@ -15,14 +15,18 @@ from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import Self
 
+import httpx2
+
 from replog.testing import free_ports
 from tests.support.cluster import (
     MASTER,
     S1,
     S2,
+    call,
     clean_environment,
     wait_live,
 )
+from tests.support.waiting import DEADLINE_S
 
 ROOT = Path(__file__).parents[2]
 FILES = ("compose.yaml", "tests/docker/override.yaml")
@@ -130,6 +134,17 @@ class ComposeCluster:
 
     def url(self, node: str) -> str:
         return f"http://127.0.0.1:{self.ports[node]}"
+
+    def request(
+        self,
+        node: str,
+        method: str,
+        path: str,
+        body: str | None = None,
+        *,
+        timeout_s: float = DEADLINE_S,
+    ) -> httpx2.Response:
+        return call(method, f"{self.url(node)}{path}", body=body, timeout_s=timeout_s)
 
     def start(self, node: str) -> None:
         if container := self.container(node):

@@ -34,7 +34,7 @@ def route(cluster: ProcessCluster, network: Network) -> Mapping[str, list[Proxy]
                 routes[other.port] = urlsplit(proxy.url).port
                 proxies_by_node[name].append(proxy)
                 proxies_by_node[other_name].append(proxy)
-        node.program, node.settings = __name__, {ROUTES: json.dumps(routes)}
+        node.program, node.settings[ROUTES] = __name__, json.dumps(routes)
     return proxies_by_node
 
 

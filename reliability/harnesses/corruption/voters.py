@@ -24,7 +24,10 @@ def corrupt_voters(case: int, directory: Path) -> Counts:
     """Corrupt different segments of one or two voters, which may include the master."""
     random = Random(f"corrupt voters {case}")
     counts: Counter[str] = Counter()
-    with HarnessCluster(directory, Mode.FAILOVER) as cluster, cluster.record() as recording:
+    with (
+        HarnessCluster(directory, Mode.FAILOVER, is_production=True) as cluster,
+        cluster.record() as recording,
+    ):
         cluster.start_all()
         with Clients(recording, seed=case, clients=4, padding_max=2000, timeout_s=3.0) as clients:
             wait_until(lambda: recording.trims.acknowledged_id > 1, "the log is trimmed")

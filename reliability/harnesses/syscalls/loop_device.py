@@ -184,7 +184,9 @@ def run_case(case: int, directory: Path, *patches: str, is_timed: bool = True) -
         loop_disk(
             directory / "memory", directory / plan.victim, turns_read_only=plan.is_read_only
         ) as disk,
-        HarnessCluster(directory, mode_of(case), has_small_segments=False) as cluster,
+        HarnessCluster(
+            directory, mode_of(case), has_small_segments=False, is_production=True
+        ) as cluster,
         cluster.record() as recording,
     ):
         node = cluster.node[plan.victim]
