@@ -24,7 +24,7 @@ class HarnessCluster(ProcessCluster):
     Args:
         options: The options of every node, because any of them may become the master.
         has_small_segments: Whether segments have 64 KiB, so that a short run can trim some.
-        is_production: Whether a cluster with failover also has TLS, tokens and automatic retention.
+        tls_tokens_and_retention: Whether to enable these three. A fixed master never has them.
 
     Attributes:
         authority: The issuer of the nodes' certificate, or None without TLS.
@@ -37,13 +37,13 @@ class HarnessCluster(ProcessCluster):
         *,
         options: Sequence[str] = (),
         has_small_segments: bool = True,
-        is_production: bool = False,
+        tls_tokens_and_retention: bool = False,
     ) -> None:
         self.has_failover = mode is Mode.FAILOVER
-        self._has_retention = is_production and self.has_failover
+        self._has_retention = tls_tokens_and_retention and self.has_failover
         self._patches = ("small_segments",) if has_small_segments else ()
         self.authority, token = None, None
-        if is_production and self.has_failover:
+        if self._has_retention:
             self.authority = Authority(directory / "tls")
             self.authority.certify("IP:127.0.0.1")
             tokens = str(directory / "tokens")
@@ -126,5 +126,5 @@ class HarnessCluster(ProcessCluster):
         return {names[report["url"]]: report for report in reports}
 
     def health(self, node: str) -> dict:
-        """Return the node's `GET /health`. The request bypasses any proxy that `url` names."""
+        """Return the node's `GET /health`. The request bypasses the client proxies."""
         return call("GET", f"{self.node[node].url}/health", token=self.token, tls=self.tls).json()

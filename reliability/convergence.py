@@ -100,16 +100,32 @@ def exercise_features(cluster: Cluster, client: RecordingClient) -> None:
     recording, random = client.recording, Random(0)
     recording.trims.release_all()
     trim = ("a trim is confirmed", lambda: recording.trims.exercise(client, random))
+    # Manual trims and retention take turns, so two trims include one of each.
+    trims = [trim, trim] if recording.trims.has_retention else [trim]
     for description, exercise in (
         ("a condition holds", lambda: recording.topics.exercise(client, random)),
         ("a dead letter is committed", lambda: recording.consumer.exercise(client)),
-        *[trim] * (2 if recording.trims.has_retention else 1),  # the two kinds take turns
+        *trims,
         # This commits the last offset, which the master would otherwise write at any later time.
         ("a lease is granted", lambda: recording.consumer.take_lease(client)),
     ):
         wait_until(
             exercise, description, explain=lambda: f"{client.last_response}\n{cluster.explain()}"
         )
+
+
+def finish_retention(cluster: Cluster, recording: Recording) -> None:
+    """Wait until retention has nothing left to delete. No client may still trim."""
+    trims, random = recording.trims, Random(0)
+    with closing(RecordingClient(recording, 0)) as client:
+
+        def is_finished() -> bool:
+            if trims.is_retention_pending and not trims.exercise(client, random):
+                return False
+            first_ids = (_health(cluster, node)["first_id"] for node in cluster.nodes)
+            return trims.acknowledged_id == 1 or min(first_ids) >= trims.acknowledged_id
+
+        wait_until(is_finished, "every node has applied the last trim", explain=cluster.explain)
 
 
 def read_until_repaired(cluster: Cluster, recording: Recording) -> None:

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """The defaults suit a cluster without TLS and tokens.
+    """What a client needs to reach a node. The defaults suit a node without TLS and tokens.
 
     Attributes:
         tls: The context for `https` URLs, which trusts the cluster's certificate authority.

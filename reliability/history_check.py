@@ -17,7 +17,7 @@ FINDINGS_MAX = 5
 
 
 def assert_no_defects(recording: Recording, failed: Collection[str] = ()) -> None:
-    """Assert that no client received a 500, which the history checker treats as "unknown".
+    """Assert that no client received a 401, 403 or 500, all of which the history checker accepts.
 
     Args:
         failed: The URLs of nodes whose disks were made to fail. Just before it exits, such a node

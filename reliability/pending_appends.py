@@ -52,7 +52,9 @@ class PendingAppend:
                 # This reads the session tickets, which `is_answered` would take for a response.
                 self._connection.request("GET", "/livez")
                 self._connection.getresponse().read()
-        except (OSError, http.client.HTTPException):
+        except (OSError, http.client.HTTPException) as error:
+            if isinstance(error, TimeoutError):
+                self._recording.count("response timeouts")
             self._connection.close()
         return self.was_connected
 

@@ -40,6 +40,9 @@ REFUSALS = frozenset(
 )
 """The statuses with which a node refuses a request without storing anything."""
 
+ACCESS_DENIALS = frozenset({401, 403})
+"""These statuses are defects, because the clients' token permits every request."""
+
 FAILOVER_PROBLEMS = (b'"/problems/outcome-unknown"', b'"/problems/no-answer"')
 """The errors with which a correct node says that a change of master hid the outcome."""
 
@@ -66,7 +69,7 @@ class Recording:
     Attributes:
         counts: The number of operations by kind and outcome, and of other counted events.
         unanswered: The appends whose connections closed before a response arrived.
-        defects: The responses with status 500 or an undocumented 5xx status.
+        defects: The responses with status 401, 403 or 500, or an undocumented 5xx status.
         writable_nodes: The nodes to which clients send changes.
         master: The master that last acknowledged an append.
         highest_id: An id that is known to be committed, close to the end of the log.
@@ -130,7 +133,8 @@ class Recording:
         """Record the response from `node` to the described request if it indicates a defect."""
         status, body, _ = response
         is_expected = self.has_failover and any(kind in body for kind in FAILOVER_PROBLEMS)
-        if status >= DEFECT and status not in REFUSALS and not is_expected:
+        is_internal_error = status >= DEFECT and status not in REFUSALS and not is_expected
+        if is_internal_error or status in ACCESS_DENIALS:
             text = f"{node} answered {status} to the {request} at {self.now():.6f}: {body[:500]!r}"
             self.defects.append(Defect(node, text))
 
@@ -307,8 +311,9 @@ class RecordingClient:
         except (OSError, http.client.HTTPException) as error:
             if isinstance(error, TimeoutError):
                 self._is_unanswered = False
+                has_given_up = self.was_connected and give_up_s is not None
                 self.recording.count(
-                    "response timeouts" if give_up_s is None else "clients that disconnected"
+                    "clients that disconnected" if has_given_up else "response timeouts"
                 )
             connection.close()
             return None

@@ -45,15 +45,21 @@ class Trims:
         self.acknowledged_id = 1
         self._has_small_segments = has_small_segments
         self.has_retention = has_retention
-        self._is_turn_of_retention = has_retention
+        self._is_retention_next = has_retention
         self._retained_after: dict[Hashable, int] = {}
         self._lock = threading.Lock()
         self._numbers = count()
 
+    @property
+    def is_retention_pending(self) -> bool:
+        """Whether retention may delete segments at any moment."""
+        return self._is_retention_next and self.requested_id > self.acknowledged_id
+
     def retain(self, owner: Hashable, *, after_id: int = 0) -> None:
         """Request no trim of the entries after `after_id`, until `owner` changes or releases it.
 
-        A trim also deletes idempotency keys, so a client that retries must retain its entries.
+        A trim up to the current `requested_id` may still take effect. A trim also deletes
+        idempotency keys, so a client that retries must retain its entries.
         """
         with self._lock:
             self._retained_after[owner] = after_id
@@ -74,8 +80,8 @@ class Trims:
         """
         recording = client.recording
         node = random.choice(recording.nodes)
-        if self._is_turn_of_retention and self.requested_id > self.acknowledged_id:
-            return self._await_retention(client, node)
+        if self.is_retention_pending:
+            return self._trim_by_retention(client, node)
         listing = client.request(node, "GET", "/segments")
         if listing is None or listing.status != 200:
             return False
@@ -86,10 +92,11 @@ class Trims:
                 break
             first_id = segment["last"] + 1
         if first_id > self.acknowledged_id:
-            if not self._request(client, first_id):
+            first_id = max(first_id, self.requested_id)
+            if not self._allow_trim(client, first_id):
                 return False
-            if self._is_turn_of_retention:
-                return self._await_retention(client, node)
+            if self._is_retention_next:
+                return self._trim_by_retention(client, node)
             return self._trim(client, first_id)
         if self._has_small_segments and self._deletable_id(client) > 0:
             client.append([f"fills a segment {next(self._numbers)}{PADDING}"], w=1)
@@ -109,7 +116,7 @@ class Trims:
             path.with_suffix(".new").rename(path)
         return True
 
-    def _request(self, client: RecordingClient, first_id: int) -> bool:
+    def _allow_trim(self, client: RecordingClient, first_id: int) -> bool:
         """Allow the log to start at `first_id`, unless an earlier entry is retained."""
         with self._lock:
             if first_id - 1 > self._deletable_id(client):
@@ -117,7 +124,7 @@ class Trims:
             self.requested_id = max(self.requested_id, first_id)
             return True
 
-    def _await_retention(self, client: RecordingClient, node: str) -> bool:
+    def _trim_by_retention(self, client: RecordingClient, node: str) -> bool:
         """Return whether retention has trimmed to `requested_id`. If not, allow it to."""
         health = client.request(node, "GET", "/health")
         first_id = json.loads(health.body)["first_id"] if health and health.status == 200 else 0
@@ -125,7 +132,7 @@ class Trims:
             self._confirm(self.requested_id, first_id, f"the health of {node}")
             client.recording.count("trims by retention")
             return True
-        if self._request(client, self.requested_id):
+        if self._allow_trim(client, self.requested_id):
             # Retention keeps the segment that contains the offset.
             offset = {"handled_id": self.requested_id}
             client.request_master("PUT", f"/consumers/{ARCHIVE_CONSUMER}", offset)
@@ -142,7 +149,7 @@ class Trims:
     def _confirm(self, first_id: int, reported_id: int, source: str) -> None:
         self.acknowledged_id = first_id
         self.check_start(reported_id, source, is_final=True)
-        self._is_turn_of_retention = self.has_retention and not self._is_turn_of_retention
+        self._is_retention_next = self.has_retention and not self._is_retention_next
 
     def check_start(self, first_id: int, source: str, *, is_final: bool = False) -> None:
         """Raise Violation if a log that starts at `first_id` was trimmed too far.

@@ -116,7 +116,10 @@ def jumps_while_appends_wait(context: CaseContext) -> None:
         raise Violation(f"P6, R11: {outcomes}, {first} and {again}")
     # The last contact was before the jump. A master that was only just elected may have had none.
     silent_s = reports[secondary]["last_contact_s"]
-    if silent_s is not None and not 0 <= silent_s < IMPLAUSIBLE_S:
+    is_plausible = (
+        context.cluster.has_failover if silent_s is None else 0 <= silent_s < IMPLAUSIBLE_S
+    )
+    if not is_plausible:
         raise Violation(f"R11: the killed secondary was last contacted {silent_s} s ago")
 
 
@@ -207,7 +210,7 @@ MONOTONIC_RATES: dict[Fault, tuple[float, ...]] = {
     mild_clock_rates: (0.7, 1.0, 1.4),
     extreme_clock_rates: (0.3, 1.0, 10.0),
 }
-"""The rates of the monotonic clocks for each fault. The nodes never all have the same one.
+"""The rates of the monotonic clocks for each fault. Every case has the slowest and the fastest.
 
 At a ratio of two, heartbeats seem 1 s apart instead of 0.5 s, well below the 2 s for SUSPECTED.
 """
@@ -227,7 +230,8 @@ def set_clocks(case: int, directory: Path, *, is_brief: bool = False) -> Counts:
         clocks = {name: NodeClock(node) for name, node in cluster.node.items()}
         if fault in MONOTONIC_RATES:
             mixes = product(MONOTONIC_RATES[fault], repeat=len(clocks))
-            rates = random.choice([mix for mix in mixes if len(set(mix)) > 1])
+            extremes = {min(MONOTONIC_RATES[fault]), max(MONOTONIC_RATES[fault])}
+            rates = random.choice([mix for mix in mixes if extremes <= set(mix)])
             for clock, rate in zip(clocks.values(), rates, strict=True):
                 clock.run_at(rate)
         cluster.start_all()

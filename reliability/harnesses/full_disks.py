@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 
 from reliability.clusters import HarnessCluster
-from reliability.convergence import converge_and_check, snapshot_disks
+from reliability.convergence import converge_and_check, finish_retention, snapshot_disks
 from reliability.harness import Counts, Harness, Violation, mode_of
 from reliability.recording import Recording, RecordingClient
 from reliability.workload import Clients
@@ -49,7 +49,10 @@ def run_full(case: int, directory: Path) -> Counts:
         }
         cluster = stack.enter_context(
             HarnessCluster(
-                directory, mode_of(case), has_small_segments=has_small_segments, is_production=True
+                directory,
+                mode_of(case),
+                has_small_segments=has_small_segments,
+                tls_tokens_and_retention=True,
             )
         )
         check_first_start_on_a_full_disk(cluster, disks, full_nodes[-1])
@@ -109,7 +112,9 @@ class FullDisks:
             padding_max=60_000 if method == "appends" else 4_000,
             reads=0.02 if method == "appends" else 0.2,
         )
-        self.recording.trims.retain(self)  # a trim would free space
+        # A trim would free space.
+        finish_retention(self.cluster, self.recording)
+        self.recording.trims.retain(self)
         with clients:
             self._fill_until_reported(method, random)
             for name in self.disks:

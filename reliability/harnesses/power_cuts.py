@@ -214,7 +214,10 @@ def cluster_with_power(case: int, directory: Path, *patches: str) -> Iterator[Po
     with (
         power_disks(directory, NODES, in_memory=case % 4 < 3) as disks,
         HarnessCluster(
-            directory, mode_of(case), has_small_segments=case % 3 != 2, is_production=True
+            directory,
+            mode_of(case),
+            has_small_segments=case % 3 != 2,
+            tls_tokens_and_retention=True,
         ) as cluster,
         cluster.record() as recording,
     ):

@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 
 from reliability.clusters import HarnessCluster
-from reliability.convergence import converge_and_check, wait_equal
+from reliability.convergence import converge_and_check, finish_retention, wait_equal
 from reliability.harness import Counts, Harness, Violation, mode_of
 from reliability.pending_appends import PendingAppend
 from reliability.recording import RecordingClient, summarize
@@ -48,7 +48,9 @@ def run_retries(case: int, directory: Path) -> Counts:
             or the master kept a waiter slot for a disconnected client.
     """
     random = Random(f"retries {case}")
-    with HarnessCluster(directory, mode_of(case), options=LIMITS, is_production=True) as cluster:
+    with HarnessCluster(
+        directory, mode_of(case), options=LIMITS, tls_tokens_and_retention=True
+    ) as cluster:
         cluster.start_all()
         with cluster.record() as recording:
             storm = Storm(cluster, recording, random)
@@ -176,6 +178,7 @@ def check_no_stuck_waiters(storm: Storm, *, within_s: float = DEADLINE_S) -> Non
     if late:
         raise Violation(f"P8: {late} clients got no response within {RESPONSE_TIMEOUT_S:g} s")
     wait_equal(cluster)
+    finish_retention(cluster, recording)  # A trim aborts a read of the deleted entries.
     with ExitStack() as stack:
         _check_slots(storm, stack, within_s)
     storm.counts["free slots verified"] += SLOTS

@@ -16,7 +16,7 @@ from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
 from reliability.features.topics import BUSY_TOPICS
 from reliability.harness import Counts, Harness, mode_of
-from reliability.recording import RecordingClient
+from reliability.recording import RecordingClient, Response
 from reliability.resource_usage import Usage, UsageSampler, assert_no_growth, first_and_last_median
 from reliability.storm import Storm
 from reliability.workload import ClientLoop, Clients
@@ -75,7 +75,11 @@ def soak(
     """
     random = Random(f"soak {case}")
     with HarnessCluster(
-        directory, mode_of(case), options=OPTIONS, has_small_segments=False, is_production=True
+        directory,
+        mode_of(case),
+        options=OPTIONS,
+        has_small_segments=False,
+        tls_tokens_and_retention=True,
     ) as cluster:
         cluster.start_all()
         spared = cluster.nodes[case % len(cluster.nodes)]
@@ -199,13 +203,18 @@ def subscribe(client: RecordingClient, random: Random, stopping: threading.Event
     credentials = client.recording.credentials
     headers = {"accept": "application/x-ndjson", **credentials.headers}
     while not stopping.is_set():
-        connection = credentials.connection(random.choice(client.recording.nodes), timeout_s=2)
+        node = random.choice(client.recording.nodes)
+        connection = credentials.connection(node, timeout_s=2)
         with suppress(OSError, http.client.HTTPException):
             connection.request("GET", "/logs/stream", headers=headers)
             response = connection.getresponse()
-            for _ in range(random.randrange(20)):
-                response.readline()
-            client.recording.count("streams followed")
+            if response.status == 200:
+                for _ in range(random.randrange(20)):
+                    response.readline()
+                client.recording.count("streams followed")
+            else:
+                refusal = Response(response.status, response.read(), {})
+                client.recording.check_for_defect(node, "request for a stream", refusal)
         connection.close()
         stopping.wait(0.2)
 

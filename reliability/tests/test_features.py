@@ -14,7 +14,8 @@ from reliability.features.consumers import Consumer
 from reliability.features.topics import Condition, TopicRead, Topics
 from reliability.features.trims import PADDING, Trims
 from reliability.harness import Mode, Violation
-from reliability.recording import RecordingClient
+from reliability.history_check import assert_no_defects
+from reliability.recording import Recording, RecordingClient, Response
 from tests.support.cluster import MASTER, call
 from tests.support.patched import patch
 from tests.support.waiting import wait_until
@@ -100,9 +101,9 @@ def test_every_run_uses_each_feature_and_checks_the_trimmed_entries(
 
 
 @pytest.mark.processes
-def test_production_run_uses_tls_tokens_and_both_kinds_of_trim(tmp_path: Path) -> None:
+def test_run_can_use_tls_tokens_and_both_kinds_of_trim(tmp_path: Path) -> None:
     with (
-        HarnessCluster(tmp_path, Mode.FAILOVER, is_production=True) as cluster,
+        HarnessCluster(tmp_path, Mode.FAILOVER, tls_tokens_and_retention=True) as cluster,
         cluster.record() as recording,
     ):
         cluster.start_all()
@@ -115,7 +116,7 @@ def test_production_run_uses_tls_tokens_and_both_kinds_of_trim(tmp_path: Path) -
 @pytest.mark.processes
 def test_retention_that_does_not_wait_for_its_consumer_is_detected(tmp_path: Path) -> None:
     with (
-        HarnessCluster(tmp_path, Mode.FAILOVER, is_production=True) as cluster,
+        HarnessCluster(tmp_path, Mode.FAILOVER, tls_tokens_and_retention=True) as cluster,
         cluster.record() as recording,
         closing(RecordingClient(recording, 0)) as client,
     ):
@@ -129,4 +130,13 @@ def test_retention_that_does_not_wait_for_its_consumer_is_detected(tmp_path: Pat
 
         wait_until(is_trimmed, "the log is trimmed", explain=cluster.explain)
         with pytest.raises(Violation, match="but trims requested"):
-            client.read(cluster.url(MASTER))
+            # Another trim may abort a read.
+            wait_until(lambda: client.read(cluster.url(MASTER)).outcome == "ok", "a read ends")
+
+
+@pytest.mark.parametrize("status", [401, 403])
+def test_rejection_of_the_clients_token_is_a_defect(status: int, tmp_path: Path) -> None:
+    with Recording(tmp_path / "run.jsonl", ["https://m:8000"], has_failover=True) as recording:
+        recording.check_for_defect("https://m:8000", "append", Response(status, b"", {}))
+    with pytest.raises(Violation, match=f"answered {status}"):
+        assert_no_defects(recording)
