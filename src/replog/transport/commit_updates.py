@@ -74,6 +74,15 @@ class CommitUpdateBuffer:
         if (update := self._take()) is not None:
             self._send(update)
 
+    def close(self) -> None:
+        """Flush, and discard all later updates.
+
+        This drops `send`, whose reference cycle with the link would keep the connection's buffers
+        until a full garbage collection.
+        """
+        self.flush()
+        self._send = lambda _: None
+
     def _take(self) -> CommitUpdate | None:
         update, self._update = self._update, None
         if self._scheduled_flush is not None:
