@@ -24,7 +24,7 @@ class HarnessCluster(ProcessCluster):
     Args:
         options: The options of every node, because any of them may become the master.
         has_small_segments: Whether segments have 64 KiB, so that a short run can trim some.
-        tls_tokens_and_retention: Whether to enable these three. A fixed master never has them.
+        has_tls_tokens_and_retention: Whether to enable them. This is ignored with a fixed master.
 
     Attributes:
         authority: The issuer of the nodes' certificate, or None without TLS.
@@ -37,13 +37,13 @@ class HarnessCluster(ProcessCluster):
         *,
         options: Sequence[str] = (),
         has_small_segments: bool = True,
-        tls_tokens_and_retention: bool = False,
+        has_tls_tokens_and_retention: bool = False,
     ) -> None:
         self.has_failover = mode is Mode.FAILOVER
-        self._has_retention = tls_tokens_and_retention and self.has_failover
+        self._has_tls_tokens_and_retention = has_tls_tokens_and_retention and self.has_failover
         self._patches = ("small_segments",) if has_small_segments else ()
         self.authority, token = None, None
-        if self._has_retention:
+        if self._has_tls_tokens_and_retention:
             self.authority = Authority(directory / "tls")
             self.authority.certify("IP:127.0.0.1")
             tokens = str(directory / "tokens")
@@ -80,7 +80,7 @@ class HarnessCluster(ProcessCluster):
             self.urls,
             has_failover=self.has_failover,
             has_small_segments=self._has_small_segments,
-            has_retention=self._has_retention,
+            has_retention=self._has_tls_tokens_and_retention,
             credentials=Credentials(self.token, self.tls),
         )
 

@@ -115,7 +115,7 @@ def exercise_features(cluster: Cluster, client: RecordingClient) -> None:
 
 
 def finish_retention(cluster: Cluster, recording: Recording) -> None:
-    """Wait until retention has nothing left to delete. No client may still trim."""
+    """Wait until retention has nothing left to delete. Stop all `Clients` first."""
     trims, random = recording.trims, Random(0)
     with closing(RecordingClient(recording, 0)) as client:
 

@@ -52,7 +52,7 @@ def run_full(case: int, directory: Path) -> Counts:
                 directory,
                 mode_of(case),
                 has_small_segments=has_small_segments,
-                tls_tokens_and_retention=True,
+                has_tls_tokens_and_retention=True,
             )
         )
         check_first_start_on_a_full_disk(cluster, disks, full_nodes[-1])

@@ -31,7 +31,9 @@ def run_storm(case: int, directory: Path) -> Counts:
     random = Random(f"kill-storms {case}")
     mode = mode_of(case)
     options = QUORUM if mode is Mode.FIXED and case % 3 == 2 else ()
-    with HarnessCluster(directory, mode, options=options, tls_tokens_and_retention=True) as cluster:
+    with HarnessCluster(
+        directory, mode, options=options, has_tls_tokens_and_retention=True
+    ) as cluster:
         cluster.start_all()
         with cluster.record() as recording:
             storm = Storm(cluster, recording, random)

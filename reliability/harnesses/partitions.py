@@ -42,7 +42,7 @@ class ProxiedCluster(HarnessCluster):
 
     def __init__(self, directory: Path, mode: Mode, network: Network, *, quorum: bool) -> None:
         options = ("--quorum", "majority") if quorum else ()
-        super().__init__(directory, mode, options=options, tls_tokens_and_retention=True)
+        super().__init__(directory, mode, options=options, has_tls_tokens_and_retention=True)
         self.client_proxies = {name: network.proxy(node.port) for name, node in self.node.items()}
         self.peer_proxies = route(self, network)
 

@@ -217,7 +217,7 @@ def cluster_with_power(case: int, directory: Path, *patches: str) -> Iterator[Po
             directory,
             mode_of(case),
             has_small_segments=case % 3 != 2,
-            tls_tokens_and_retention=True,
+            has_tls_tokens_and_retention=True,
         ) as cluster,
         cluster.record() as recording,
     ):

@@ -49,7 +49,7 @@ def run_retries(case: int, directory: Path) -> Counts:
     """
     random = Random(f"retries {case}")
     with HarnessCluster(
-        directory, mode_of(case), options=LIMITS, tls_tokens_and_retention=True
+        directory, mode_of(case), options=LIMITS, has_tls_tokens_and_retention=True
     ) as cluster:
         cluster.start_all()
         with cluster.record() as recording:

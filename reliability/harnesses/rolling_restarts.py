@@ -31,7 +31,7 @@ def run_restart(case: int, directory: Path) -> Counts:
     during startup. Users of the package's client must see no errors.
     """
     random = Random(f"rolling-restarts {case}")
-    with HarnessCluster(directory, mode_of(case), tls_tokens_and_retention=True) as cluster:
+    with HarnessCluster(directory, mode_of(case), has_tls_tokens_and_retention=True) as cluster:
         cluster.start_all()
         with cluster.record() as recording:
             storm = Storm(cluster, recording, random)

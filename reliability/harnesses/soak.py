@@ -79,7 +79,7 @@ def soak(
         mode_of(case),
         options=OPTIONS,
         has_small_segments=False,
-        tls_tokens_and_retention=True,
+        has_tls_tokens_and_retention=True,
     ) as cluster:
         cluster.start_all()
         spared = cluster.nodes[case % len(cluster.nodes)]

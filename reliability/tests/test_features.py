@@ -103,7 +103,7 @@ def test_every_run_uses_each_feature_and_checks_the_trimmed_entries(
 @pytest.mark.processes
 def test_run_can_use_tls_tokens_and_both_kinds_of_trim(tmp_path: Path) -> None:
     with (
-        HarnessCluster(tmp_path, Mode.FAILOVER, tls_tokens_and_retention=True) as cluster,
+        HarnessCluster(tmp_path, Mode.FAILOVER, has_tls_tokens_and_retention=True) as cluster,
         cluster.record() as recording,
     ):
         cluster.start_all()
@@ -116,7 +116,7 @@ def test_run_can_use_tls_tokens_and_both_kinds_of_trim(tmp_path: Path) -> None:
 @pytest.mark.processes
 def test_retention_that_does_not_wait_for_its_consumer_is_detected(tmp_path: Path) -> None:
     with (
-        HarnessCluster(tmp_path, Mode.FAILOVER, tls_tokens_and_retention=True) as cluster,
+        HarnessCluster(tmp_path, Mode.FAILOVER, has_tls_tokens_and_retention=True) as cluster,
         cluster.record() as recording,
         closing(RecordingClient(recording, 0)) as client,
     ):

@@ -1,22 +1,25 @@
-"""`PeerClient`: requests that are cancelled while they connect."""
+"""`PeerClient`: requests that are cancelled, or lose their connection, while they connect."""
 
 import asyncio
+import gc
 from contextlib import closing
 
 import pytest
 
 from replog.http import peer_client
-from replog.http.peer_client import IDLE_CONNECTIONS_MAX, PeerClient
+from replog.http.peer_client import ABANDONED_CONNECTS_MAX, NoConnectionError, PeerClient
 from tests.support.nodes import until
 
 
 class SlowNetwork:
-    """A server that answers 204, and whose connections open only once `is_open` is set."""
+    """A server that records requests, and whose connections open only once `is_open` is set."""
 
     def __init__(self):
         self.is_open = asyncio.Event()
         self.attempts = self.connecting = 0
         self.url = ""
+        self.requests = []
+        self.loses_connections = False
         self._connect = peer_client._connect
 
     async def connect(self, url):
@@ -24,14 +27,16 @@ class SlowNetwork:
         self.connecting += 1
         try:
             await self.is_open.wait()
-            return await self._connect(url)
+            connection = await self._connect(url)
+            if self.loses_connections:
+                asyncio.get_running_loop().call_soon(connection.abort)
+            return connection
         finally:
             self.connecting -= 1
 
     async def serve(self, reader, writer):
         with closing(writer):
-            if await reader.read(4096):
-                writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+            self.requests.append(await reader.read(4096))
 
     async def cancel_request(self, client):
         expected_attempts = self.attempts + 1
@@ -51,18 +56,33 @@ async def network(monkeypatch):
         yield network
 
 
-async def test_connection_of_a_cancelled_request_serves_the_next_one(network):
+async def test_attempt_of_a_cancelled_request_completes_and_is_closed(network):
     with closing(PeerClient()) as client:
         await network.cancel_request(client)
         network.is_open.set()
-        await until(lambda: not client._abandoned_connects, "the connection is open")
-        assert (await client(network.url, "GET", "/")).status == 204
-        assert network.attempts == 1
+        await until(lambda: network.requests == [b""], "a connection opens and closes")
+
+
+async def test_failure_of_an_abandoned_attempt_is_not_logged(network, caplog):
+    network.url = "http://"
+    with closing(PeerClient()) as client:
+        await network.cancel_request(client)
+        network.is_open.set()
+        await until(lambda: not client._abandoned_connects, "the attempt has failed")
+    gc.collect()
+    assert caplog.records == []
+
+
+async def test_request_is_not_sent_on_a_connection_that_is_lost_as_it_opens(network):
+    network.is_open.set()
+    network.loses_connections = True
+    with closing(PeerClient()) as client, pytest.raises(NoConnectionError):
+        await client(network.url, "GET", "/", on_send=lambda: pytest.fail("it was sent"))
 
 
 async def test_abandoned_connection_attempts_are_limited_and_end_on_close(network):
     with closing(PeerClient()) as client:
-        for _ in range(IDLE_CONNECTIONS_MAX + 3):
+        for _ in range(ABANDONED_CONNECTS_MAX + 3):
             await network.cancel_request(client)
-        await until(lambda: network.connecting == IDLE_CONNECTIONS_MAX, "the excess has ended")
+        await until(lambda: network.connecting == ABANDONED_CONNECTS_MAX, "the excess has ended")
     await until(lambda: network.connecting == 0, "all attempts have ended")

@@ -14,6 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from replog.http.forwarding import ForwardedRequest
+from replog.http.peer_client import _PeerConnection
+from replog.http.routes.append.route import AppendInProgress
+from replog.transport.connection import Connection
 from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster
 from tests.support.patched import patch
@@ -22,7 +26,9 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = needs("openssl")
 
-LARGE_TYPES = {"SSLProtocol", "AppendInProgress", "ForwardedRequest"}
+LARGE_TYPES = {
+    kind.__name__ for kind in (Connection, _PeerConnection, AppendInProgress, ForwardedRequest)
+}
 
 
 @pytest.fixture
@@ -38,6 +44,7 @@ def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
 
 
 def large_garbage(cluster: ProcessCluster, name: str) -> set[str]:
+    """Return the large types that the node has left in cycles. Call this once per node."""
     node = cluster.node[name]
     node.send(signal.SIGUSR2)
     report = wait_until(lambda: re.search("garbage:(.*) end", node.output()), "it reports")

@@ -25,7 +25,7 @@ def corrupt_voters(case: int, directory: Path) -> Counts:
     random = Random(f"corrupt voters {case}")
     counts: Counter[str] = Counter()
     with (
-        HarnessCluster(directory, Mode.FAILOVER, tls_tokens_and_retention=True) as cluster,
+        HarnessCluster(directory, Mode.FAILOVER, has_tls_tokens_and_retention=True) as cluster,
         cluster.record() as recording,
     ):
         cluster.start_all()

@@ -185,7 +185,7 @@ def run_case(case: int, directory: Path, *patches: str, is_timed: bool = True) -
             directory / "memory", directory / plan.victim, turns_read_only=plan.is_read_only
         ) as disk,
         HarnessCluster(
-            directory, mode_of(case), has_small_segments=False, tls_tokens_and_retention=True
+            directory, mode_of(case), has_small_segments=False, has_tls_tokens_and_retention=True
         ) as cluster,
         cluster.record() as recording,
     ):
