@@ -64,6 +64,8 @@ async def test_attempt_of_a_cancelled_request_completes_and_is_closed(network):
 
 
 async def test_failure_of_an_abandoned_attempt_is_not_logged(network, caplog):
+    gc.collect()  # The garbage of earlier tests may log errors too.
+    caplog.clear()
     network.url = "http://"
     with closing(PeerClient()) as client:
         await network.cancel_request(client)

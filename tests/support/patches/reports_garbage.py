@@ -6,7 +6,7 @@ import gc
 import os
 import signal
 
-from replog.cli.run import node_process
+from replog.cli.run import memory
 
 
 def _report(*_: object) -> None:
@@ -16,6 +16,6 @@ def _report(*_: object) -> None:
     os.write(2, f"garbage: {names} end\n".encode())
 
 
-assert node_process.GC_THRESHOLDS
-node_process.GC_THRESHOLDS = (0, 0, 0)
+assert memory.GC_THRESHOLDS
+memory.GC_THRESHOLDS = (0, 0, 0)
 signal.signal(signal.SIGUSR2, _report)
