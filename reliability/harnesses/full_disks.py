@@ -112,7 +112,7 @@ class FullDisks:
             padding_max=60_000 if method == "appends" else 4_000,
             reads=0.02 if method == "appends" else 0.2,
         )
-        # A trim would free space.
+        # No trim may happen while the disks are full, because it would free space.
         finish_retention(self.cluster, self.recording)
         self.recording.trims.retain(self)
         with clients:

@@ -64,9 +64,8 @@ async def release_free_pages_regularly() -> None:
 def _glibc_function(name: str) -> _CFunction | None:
     """Return a function of the C library, or None if it is not available."""
     if sys.platform == "linux":
-        with suppress(
-            ImportError, AttributeError
-        ):  # Python may lack ctypes, and musl the function.
+        # Some Python builds have no ctypes, and musl does not provide these functions.
+        with suppress(ImportError, AttributeError):
             import ctypes
 
             function: _CFunction = getattr(ctypes.CDLL(None), name)
