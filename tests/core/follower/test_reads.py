@@ -142,11 +142,11 @@ def test_only_an_authoritative_leader_returns_a_read_index() -> None:
     world.append("x", w=1)
     world.settle()
     link = next(iter(world.wires))
-    epoch = world.master.raft.leader.epoch
+    epoch = world.master.leader.epoch
     requested = ev.Received(link, ReadIndexRequest(epoch, 1))
     assert sent(world.master.step(requested)) == [ReadIndexResponse(epoch, 1, EntryId(1))]
     assert not sent(world.master.step(ev.Received(link, ReadIndexRequest(Epoch(epoch - 1), 1))))
-    world.master.leader.superseded_reason = "epoch 9 was opened by node n"
+    world.master.single_voter.superseded_reason = "epoch 9 was opened by node n"
     assert sent(world.master.step(requested)) == [ReadIndexResponse(epoch, 1, None)]
     (answer,) = read_responses(world.master.step(ReadRequested(ONE, is_linearizable=True)))
     assert not answer.is_fresh_enough
@@ -157,7 +157,7 @@ def test_waiting_fresh_read_fails_when_its_leader_is_superseded() -> None:
     world.master.step(ReadRequested(ONE, min_id=EntryId(1), max_lag=Tick(9)))
     world.master.step(ReadRequested(TWO, min_id=EntryId(1)))
     world.append("x", w=1)
-    world.master.leader.superseded_reason = "epoch 9 was opened by node n"
+    world.master.single_voter.superseded_reason = "epoch 9 was opened by node n"
     answers = read_responses(world.master.step(ev.Persisted(LOG[0].head)))
     assert {answer.request: answer.is_fresh_enough for answer in answers} == {ONE: False, TWO: True}
 
@@ -210,9 +210,7 @@ def test_heartbeat_carries_the_tick_that_the_leader_echoes() -> None:
     assert [received.follower_tick for received in heartbeats] == [60]
     world = serving_world()
     link = next(iter(world.wires))
-    world.step(
-        0, ev.Received(link, Heartbeat(world.master.raft.leader.epoch, follower_tick=Tick(7)))
-    )
+    world.step(0, ev.Received(link, Heartbeat(world.master.leader.epoch, follower_tick=Tick(7))))
     effects = world.master.step(ev.Ticked(Tick(world.now + 60)))
     result = {
         e.link: e.message.follower_tick
@@ -234,7 +232,7 @@ def test_damaged_leader_gives_no_read_index() -> None:
     world = serving_world()
     world.append("x", "y", w=1)
     world.settle()
-    world.nodes[0].core.step(ev.DamageFound(world.nodes[0].disk.rot(1, 2)))
+    world.nodes[0].core.step(ev.DamageFound(world.nodes[0].disk.corrupt(1, 2)))
     for read in (ReadRequested(ONE, is_linearizable=True), ReadRequested(TWO, max_lag=Tick(9))):
         (answer,) = read_responses(world.master.step(read))
         assert (answer.is_fresh_enough, answer.lag) == (False, None)

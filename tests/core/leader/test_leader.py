@@ -106,7 +106,7 @@ def test_a_secondary_counts_on_its_present_link_only() -> None:
     world.settle()
     assert isinstance(world.outcome(first), Stored)
     world.cut(1)
-    assert world.master.replicas.durable_ids() == [1, 1]
+    assert world.master.leader.replicas.durable_ids() == [1, 1]
     late = world.append("y", w=2, timeout=0)
     world.cut(2)
     world.settle()
@@ -123,7 +123,7 @@ def test_the_head_of_an_acknowledgement_is_compared_before_it_counts() -> None:
     effects = world.master.step(ev.Received(link, Acknowledgement(other.head)))
     assert is_closed(effects)
     assert world.outcome(request) is None
-    assert world.master.replicas.peers[0].display_state is LinkState.DIVERGED
+    assert world.master.leader.replicas.peers[0].display_state is LinkState.DIVERGED
 
 
 def test_a_damaged_secondary_counts_up_to_its_damage_only() -> None:
@@ -137,7 +137,7 @@ def test_a_damaged_secondary_counts_up_to_its_damage_only() -> None:
     head = world.nodes[0].disk.head
     world.step(0, ev.Received(link, Acknowledgement(head, EntryId(2))))
     assert world.outcome(waiting) is None
-    assert world.master.replicas.durable_ids() == [2, 1]
+    assert world.master.leader.replicas.durable_ids() == [2, 1]
 
 
 def test_a_damaged_master_counts_nobody_beyond_its_own_damage() -> None:
@@ -147,7 +147,7 @@ def test_a_damaged_master_counts_nobody_beyond_its_own_damage() -> None:
     world.settle()
     waiting = world.append("y", w=1)
     world.act(Action("disk", 0))
-    bad = world.nodes[0].disk.rot(1, 1)
+    bad = world.nodes[0].disk.corrupt(1, 1)
     world.step(0, ev.DamageFound(bad))
     world.act(Action("disk", 0))
     assert world.outcome(waiting) is None
@@ -163,7 +163,7 @@ def test_followers_alone_do_not_meet_a_write_concern_if_the_leader_is_damaged() 
     world.settle()
     waiting = world.append("y", w=2)
     world.act(Action("disk", 0))
-    bad = world.nodes[0].disk.rot(1, 1)
+    bad = world.nodes[0].disk.corrupt(1, 1)
     world.step(0, ev.DamageFound(bad))
     world.act(Action("disk", 0))
     for link, secondary in ((k, world.nodes[wire.secondary]) for k, wire in world.wires.items()):
@@ -177,7 +177,7 @@ def test_followers_alone_do_not_meet_a_write_concern_if_the_leader_is_damaged() 
         wire.to_master.clear()
         for ack in acks:
             world.step(0, ev.Received(link, ack))
-    assert [peer.intact_match_id for peer in world.master.replicas.peers] == [2, 2]
+    assert [peer.intact_match_id for peer in world.master.leader.replicas.peers] == [2, 2]
     assert world.outcome(waiting) is None
 
 
@@ -221,7 +221,7 @@ def test_disconnect_at_any_stage_gets_no_response_and_leaves_no_state(stage: int
     world.run(50)
     world.check_at_rest()
     assert world.outcome(request) is None
-    assert world.master.appends.is_idle
+    assert world.master.leader.appends.is_idle
     assert (b"x" in world.nodes[0].disk.messages()) == (stage > 0)
 
 
@@ -265,10 +265,10 @@ def test_full_disk_refuses_unstored_appends_and_recovers_automatically() -> None
     assert refusal(world.outcome(second)) is RefusalReason.DISK_FULL
     assert refusal(world.outcome(world.append("z"))) is RefusalReason.DISK_FULL
     world.run(1000)
-    assert world.master.disk_error, "the error is reported while it lasts"
+    assert world.master.leader.disk_error, "the error is reported while it lasts"
     world.nodes[0].disk.is_full = False
     world.run(200)
-    assert not world.master.disk_error, "the error clears without an append"
+    assert not world.master.leader.disk_error, "the error clears without an append"
     again = world.append("again")
     world.settle()
     assert world.outcome(again) == Stored(EntryId(1), EntryId(1), 3, 3)
@@ -329,16 +329,18 @@ def test_cost_of_a_disconnect_does_not_depend_on_the_number_of_waiters(
     """Searching all waiters at each disconnect would make the cost quadratic."""
 
     def hang_up(count: int) -> float:
-        master = SteppedWorld(2).master  # it is not serving yet, so all appends are queued
+        world = SteppedWorld(2)
+        world.begin()
+        master = world.master  # it is not serving yet, so all appends are queued
         requests = list(map(RequestId, range(count)))
         for request in requests:
             master.step(ev.AppendRequested(request, (b'"x"',), 1, None, keys))
-        is_idle = master.appends.is_idle
+        is_idle = master.leader.appends.is_idle
         assert not is_idle
         began = time.process_time()
         for request in reversed(requests):
             master.step(ev.RequestAbandoned(request))
-        assert master.appends.is_idle
+        assert master.leader.appends.is_idle
         return time.process_time() - began
 
     few, many = min(hang_up(200) for _ in range(3)), min(hang_up(2000) for _ in range(2))
@@ -351,7 +353,7 @@ GONE = LinkId(999)
 
 
 def link_of(world: SteppedWorld, index: int = 0) -> LinkId:
-    link = world.master.replicas.peers[index].link
+    link = world.master.leader.replicas.peers[index].link
     assert link is not None
     return link
 
@@ -429,7 +431,7 @@ def test_matched_follower_can_fetch_and_may_repeat_a_message() -> None:
         [answer] = world.master.step(ev.Received(link, Fetch(GENESIS, through)))
         assert isinstance(answer, do.AnswerFetch)
         assert answer.through == 0
-    head = world.master.replicas.peers[0].match_head
+    head = world.master.leader.replicas.peers[0].match_head
     assert head is not None
     assert world.master.step(ev.Received(link, Acknowledgement(head))) == []
 
@@ -446,7 +448,7 @@ def test_another_format_is_refused_and_shown_until_the_next_link() -> None:
     [answer] = sent(effects)
     assert isinstance(answer, Refusal)
     assert answer.kind is RefusalKind.FORMAT
-    peer = world.master.replicas.peers[1]
+    peer = world.master.leader.replicas.peers[1]
     assert peer.display_state is LinkState.REFUSED
     assert peer.intact_match_id == 0
 
@@ -464,10 +466,10 @@ def test_leader_that_dials_itself_reports_it_and_keeps_leading() -> None:
     """For example, http://localhost:8000 is listed as a follower of http://127.0.0.1:8000."""
     world = serving_world()
     effects = world.master.step(
-        ev.Received(link_of(world), world.master.refusal_for_other_leader())
+        ev.Received(link_of(world), world.master.single_voter.refusal_for_other_leader())
     )
     assert any("is another address of this master" in text for text in log_lines(effects))
-    assert not world.master.leader.superseded_reason
+    assert not world.master.single_voter.superseded_reason
 
 
 def test_a_report_before_a_hello_ends_the_link() -> None:

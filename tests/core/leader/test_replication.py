@@ -98,8 +98,8 @@ def test_a_paused_secondary_is_declared_down_by_ticks() -> None:
     world = serving_world(1)
     for _ in range(5):
         world.step(0, ev.Ticked(Tick(world.master.state.now + 100)))
-    assert world.master.replicas.peers[0].link is None
-    assert world.master.replicas.count_active_nodes() == 1
+    assert world.master.leader.replicas.peers[0].link is None
+    assert world.master.leader.replicas.count_active_nodes() == 1
 
 
 def test_silent_new_link_times_out_even_if_the_follower_was_already_unhealthy() -> None:
@@ -107,7 +107,7 @@ def test_silent_new_link_times_out_even_if_the_follower_was_already_unhealthy() 
     world = SteppedWorld(1)
     world.begin()
     world.master.step(ev.Ticked(Tick(world.master.state.now + 600)))
-    (peer,) = world.master.replicas.peers
+    (peer,) = world.master.leader.replicas.peers
     assert peer.health.state is PeerHealth.UNHEALTHY
     world.master.step(ev.LinkOpened(LinkId(7), peer.index))
     world.master.step(ev.Ticked(Tick(world.master.state.now + 499)))
@@ -125,13 +125,13 @@ def test_send_result_from_before_a_new_report_is_ignored() -> None:
         world.act(Action("disk", 0))
         world.act(Action("disk", 0))
     (link,) = world.wires
-    old = world.nodes[0].reading.popleft()
+    old = world.nodes[0].read_jobs.popleft()
     assert isinstance(old, do.SendBatches)
     world.step(0, ev.Received(link, LogReport(GENESIS, EntryId(0))))
     two = world.nodes[0].disk.log[1]
     stale = ev.BatchesSent(link, two.head, 100, EntryId(0), after=world.nodes[0].disk.log[0].head)
     world.step(0, stale)
-    assert world.master.replicas.peers[0].sent_head == GENESIS
+    assert world.master.leader.replicas.peers[0].sent_head == GENESIS
 
 
 # --- R3: rejoin -----------------------------------------------------------------------------
@@ -176,12 +176,12 @@ def test_divergent_committed_entry_stops_the_link_without_truncation(
     world.hold(0, LOG)
     world.hold(1, LOG[:2] + own, commit_id=3 if kind == "note" else 4)
     world.restart(0)
-    world.nodes[1].core = world._new_core(1)  # It serves a diverged log.
+    world.nodes[1].core = world.nodes[1].new_core(min, now=world.now)  # It serves a diverged log.
     world.dial_all()
     world.settle()
-    assert world.master.replicas.peers[0].display_state is LinkState.DIVERGED
+    assert world.master.leader.replicas.peers[0].display_state is LinkState.DIVERGED
     assert world.nodes[1].disk.log == LOG[:2] + own
-    detail = world.master.replicas.peers[0].last_error
+    detail = world.master.leader.replicas.peers[0].last_error
     assert str(own[-1].head) in detail
     assert str(LOG[-1].head) in detail
 
@@ -207,7 +207,7 @@ def test_a_full_window_waits_for_an_acknowledgement(rest: int) -> None:
         world.act(Action("disk", 0))
     (link,) = world.wires
     first = world.nodes[0].disk.log[0].head
-    world.nodes[0].reading.clear()
+    world.nodes[0].read_jobs.clear()
     full = ev.BatchesSent(link, first, SEND_WINDOW_BYTES_DEFAULT - rest, EntryId(0), GENESIS)
     assert not any(isinstance(effect, do.SendBatches) for effect in world.master.step(full))
     effects = world.master.step(ev.Received(link, Acknowledgement(first)))
@@ -227,7 +227,7 @@ def test_a_window_grows_with_the_delay_of_its_secondary(delay_s: float) -> None:
         world.act(Action("disk", 0))
         world.act(Action("disk", 0))
     first = world.nodes[0].disk.log[0].head
-    world.nodes[0].reading.clear()
+    world.nodes[0].read_jobs.clear()
     window = min(int(SEND_WINDOW_BYTES_DEFAULT * (1 + 2 * delay_s)), SEND_WINDOW_BYTES_MAX)
     for size, is_room in ((window - FRAME_BYTES_MIN, True), (window - FRAME_BYTES_MIN + 1, False)):
         there = pickle.loads(pickle.dumps(world))
@@ -243,7 +243,7 @@ def test_frames_are_read_one_at_a_time() -> None:
         world.append(text, w=1)
         world.act(Action("disk", 0))
         world.act(Action("disk", 0))
-    reading = [job for job in world.nodes[0].reading if isinstance(job, do.SendBatches)]
+    reading = [job for job in world.nodes[0].read_jobs if isinstance(job, do.SendBatches)]
     assert [job.after for job in reading] == [GENESIS]
     world.settle()
     world.check_at_rest()
@@ -267,7 +267,7 @@ def test_followers_own_refusal_does_not_supersede_the_leader(
     world = serving_world()
     (link, _) = world.wires
     world.step(0, ev.Received(link, Refusal(kind, "why")))
-    first, second = world.master.replicas.peers
+    first, second = world.master.leader.replicas.peers
     assert (first.display_state, first.last_error, first.link) == (state, "why", None)
     assert second.display_state is LinkState.STREAMING
     request = world.append("x", w=2)
@@ -278,7 +278,7 @@ def test_followers_own_refusal_does_not_supersede_the_leader(
 def test_displayed_state_follows_the_link_until_a_refusal() -> None:
     world = SteppedWorld(1)
     world.begin()
-    (peer,) = world.master.replicas.peers
+    (peer,) = world.master.leader.replicas.peers
     shown = [peer.display_state]
     world.dial(1)
     shown.append(peer.display_state)
@@ -300,12 +300,12 @@ def test_lookup_for_an_earlier_report_does_not_match_the_next() -> None:
     world.hold(1, LOG[:3])
     world.begin()
     world.dial_all()
-    while not world.nodes[0].reading:
+    while not world.nodes[0].read_jobs:
         world.act(next(iter(world.internal())))
     (link,) = world.wires
-    (peer,) = world.master.replicas.peers
+    (peer,) = world.master.leader.replicas.peers
     heads = (LOG[2].head, LOG[1].head)
-    assert world.nodes[0].reading[0] == do.FindHeads(link, heads[:1])
+    assert world.nodes[0].read_jobs[0] == do.FindHeads(link, heads[:1])
     effects = world.master.step(ev.Received(link, LogReport(heads[1], EntryId(0))))
     assert effects == [do.FindHeads(link, heads[1:])]
     assert world.master.step(ev.HeadsFound(link, heads[:1], (True,))) == []

@@ -100,7 +100,7 @@ def to(
 
 def take_lookups(world: SteppedWorld) -> list[FindTopicLastId]:
     """Remove and return the leader's pending topic lookups, as if they hung."""
-    reading = world.nodes[0].reading
+    reading = world.nodes[0].read_jobs
     taken = [job for job in reading if isinstance(job, FindTopicLastId)]
     for job in taken:
         reading.remove(job)
@@ -163,7 +163,7 @@ def test_topic_lookup_does_not_block_other_appends() -> None:
     world.settle()
     assert all(isinstance(world.outcome(other), Stored) for other in others)
     assert not any(world.outcome(request) for request in waits)
-    world.nodes[0].reading.append(requested)
+    world.nodes[0].read_jobs.append(requested)
     world.settle()
     assert all(isinstance(world.outcome(request), Refused) for request in waits)
 
@@ -175,7 +175,7 @@ def test_failed_topic_lookup_refuses_only_appends_with_that_condition() -> None:
     world.slow_reads = True
     waits, other = to(world, "a", expect=0, keys=("k",)), to(world, "b", expect=0)
     requested, other_lookup = take_lookups(world)
-    world.nodes[0].reading.append(other_lookup)
+    world.nodes[0].read_jobs.append(other_lookup)
     problem = "it is being made; nothing was stored"
     world.step(0, ev.TopicLastIdFound("a", None, requested.generation, problem))
     refused = world.outcome(waits)
@@ -209,7 +209,7 @@ def test_topic_lookup_wait_ends_on_disconnect_timeout_or_stop() -> None:
     assert isinstance(stopped, Refused)
     assert stopped.reason is RefusalReason.STOPPING
     assert world.outcome(gone) is None
-    assert world.master.appends.is_idle
+    assert world.master.leader.appends.is_idle
 
 
 def test_key_covers_both_message_and_topic() -> None:
@@ -255,7 +255,7 @@ def test_acks_of_an_entry_after_damage_are_refused_as_damaged() -> None:
     for text in ("x", "y", "z"):
         world.append(text)
         world.settle()
-    bad = world.nodes[0].disk.rot(2, 2)
+    bad = world.nodes[0].disk.corrupt(2, 2)
     world.step(0, ev.DamageFound(bad))
     for entry_id in (2, 3, 4):
         refused = world.outcome(await_acks(world, entry_id))

@@ -99,8 +99,8 @@ def test_keys_are_known_after_a_restart_and_after_adoption() -> None:
     world.settle()
     disk = world.nodes[0].disk
     del disk.log[1:]
-    disk.durable = 1
-    disk.commit_id = world.nodes[0].shown = EntryId(1)
+    disk.synced = 1
+    disk.committed = world.nodes[0].shown = EntryId(1)
     world.restart(0)
     world.run(300)
     assert outcome(world, world.append("late", keys=("l",))) == stored(2)
@@ -236,12 +236,12 @@ def test_a_key_that_arrives_by_adoption_is_not_stored_again(stage: str) -> None:
     world.unreachable = {1, 2}
     world.dial_all()
     world.settle()
-    assert world.master.leader.phase is StartupPhase.SERVING
-    appending = world.master.appends
+    assert world.master.single_voter.phase is StartupPhase.SERVING
+    appending = world.master.leader.appends
     if stage != "loading":
         appending._key_window.load([(EntryId(1), "k")] if stage == "confirming" else [])
     # The append and the follower's `Hello` arrive together, before the epoch's first batch.
-    world.master.leader.phase = StartupPhase.RECOVERING
+    world.master.single_voter.phase = StartupPhase.RECOVERING
     world.slow_reads = True
     request = world.append("x", w=1, keys=("k",))
     world.slow_reads = False
@@ -313,7 +313,7 @@ def test_key_window_is_limited_to_its_size() -> None:
 )
 def test_retry_is_stored_only_if_its_key_cannot_have_expired(key, after_id, expected) -> None:
     world = serving_world()
-    world.master.appends._key_window.size_entries = 2
+    world.master.leader.appends._key_window.size_entries = 2
     for number in "123":
         world.append("x", keys=(number,))
         world.settle()
@@ -346,7 +346,7 @@ def test_keys_with_the_same_hash_are_distinguished_in_the_log() -> None:
     world = serving_world()
     world.append("x", keys=("k",))
     world.settle()
-    window = world.master.appends._key_window
+    window = world.master.leader.appends._key_window
     window._ids_by_hash[hash("other")] = (EntryId(1),)
     assert outcome(world, world.append("y", keys=("other",))) == stored(2, replayed=False)
 
@@ -356,7 +356,7 @@ def test_an_append_is_refused_while_damage_hides_the_keys(keys: tuple[str, ...])
     world = serving_world(0)
     world.append("x", w=1)
     world.settle()
-    world.nodes[0].disk.rot(1, 1)
+    world.nodes[0].disk.corrupt(1, 1)
     keyed = world.append("y", keys=("k",), w=1, timeout=100)
     refused = outcome(world, keyed)
     assert isinstance(refused, Refused)
@@ -370,7 +370,7 @@ def test_append_waiting_for_keys_is_refused_when_damage_is_found() -> None:
     world = serving_world(0)
     world.append("x", w=1)
     world.settle()
-    corrupt = world.nodes[0].disk.rot(1, 1)
+    corrupt = world.nodes[0].disk.corrupt(1, 1)
     world.slow_reads = True
     keyed = world.append("y", keys=("k",), w=1)
     world.step(0, ev.DamageFound(corrupt))
@@ -401,7 +401,7 @@ def test_key_window_is_loaded_on_first_use_and_only_within_its_range() -> None:
     for number in range(5):
         world.append(str(number))
     world.settle()
-    world.master.appends._key_window.size_entries = 2
+    world.master.leader.appends._key_window.size_entries = 2
 
     def loads(keys: tuple[str | None, ...], request: int) -> list[LoadKeys]:
         requested = ev.AppendRequested(RequestId(request), (b"x",), 1, None, keys, None)

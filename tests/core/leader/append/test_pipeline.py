@@ -20,7 +20,7 @@ def looking_up(world: SteppedWorld) -> tuple[int, int]:
     world.slow_reads = True
     first = world.append("x", keys=("k",), w=1)
     second = world.append("x", keys=("k",), w=1)
-    (job,) = world.nodes[0].reading
+    (job,) = world.nodes[0].read_jobs
     assert isinstance(job, do.CheckDuplicateKeys)
     assert job.request == first
     return first, second
@@ -123,8 +123,10 @@ def test_append_at_a_leader_that_is_not_serving_is_refused_after_its_timeout() -
 def test_an_append_with_a_key_is_not_ready_while_no_epoch_can_be_stored() -> None:
     """The leader may still adopt entries from followers, and one may have the key."""
     world = undialled_world()
-    world.step(0, *(ev.DialFailed(peer.index, "refused") for peer in world.master.replicas.peers))
-    assert world.master.leader.phase is StartupPhase.STORING_EPOCH
+    world.step(
+        0, *(ev.DialFailed(peer.index, "refused") for peer in world.master.leader.replicas.peers)
+    )
+    assert world.master.single_voter.phase is StartupPhase.STORING_EPOCH
     world.step(0, ev.DiskWriteDelayed("no space"))
     outcome = world.outcome(world.append("x", keys=("k",)))
     assert isinstance(outcome, Refused)
@@ -138,9 +140,9 @@ def test_failed_key_load_refuses_waiters_and_is_retried_for_the_next_append() ->
     world.slow_reads = True
     first = world.append("x", keys=("k",))
     second = world.append("y", keys=("l",))
-    (load,) = world.nodes[0].reading
+    (load,) = world.nodes[0].read_jobs
     assert isinstance(load, do.LoadKeys)
-    world.nodes[0].reading.clear()
+    world.nodes[0].read_jobs.clear()
     world.step(0, ev.KeysLoaded(None, load.generation, "too many open files"))
     for request in (first, second):
         outcome = world.outcome(request)
@@ -154,8 +156,8 @@ def test_failed_key_load_refuses_waiters_and_is_retried_for_the_next_append() ->
 def test_failed_key_lookup_refuses_the_append_and_retries_its_duplicates() -> None:
     world = serving_world()
     first, second = looking_up(world)
-    world.nodes[0].reading.clear()
-    number = world.master.appends._key_window.generation
+    world.nodes[0].read_jobs.clear()
+    number = world.master.leader.appends._key_window.generation
     failed = ev.DuplicateKeysChecked(
         RequestId(first),
         None,
@@ -176,12 +178,12 @@ def test_failed_key_lookup_refuses_the_append_and_retries_its_duplicates() -> No
 def test_damage_that_hides_a_key_refuses_all_appends_with_that_key() -> None:
     world = serving_world(0)
     requests = looking_up(world)
-    world.nodes[0].disk.rot(1, 1)
+    world.nodes[0].disk.corrupt(1, 1)
     world.slow_reads = False
     world.settle()
     for request in requests:
         assert refusal(world.outcome(request)) is RefusalReason.DAMAGED
-    assert world.master.appends.is_idle
+    assert world.master.leader.appends.is_idle
 
 
 def test_stop_refuses_a_key_lookup_and_its_waiting_duplicates() -> None:
@@ -191,7 +193,7 @@ def test_stop_refuses_a_key_lookup_and_its_waiting_duplicates() -> None:
     for request in requests:
         assert refusal(world.outcome(request)) is RefusalReason.STOPPING
     world.settle()
-    assert world.master.appends.is_idle, "the late lookup result is ignored"
+    assert world.master.leader.appends.is_idle, "the late lookup result is ignored"
 
 
 def test_different_message_under_a_failed_key_is_reported_as_not_stored() -> None:
@@ -258,7 +260,7 @@ def test_batch_rejected_by_the_log_is_refused_and_the_next_is_tried_at_once(
     assert world.outcome(request) == Refused(reason, why)
     again = world.append("y", w=1)
     assert world.nodes[0].jobs[0] == do.Persist(
-        EntryId(1), (b"y",), world.master.raft.leader.epoch, EntryId(0), ()
+        EntryId(1), (b"y",), world.master.leader.epoch, EntryId(0), ()
     )
     world.settle()
     assert world.outcome(again) == Stored(EntryId(1), EntryId(1), 1, 3)
@@ -275,7 +277,7 @@ def replayed(world: SteppedWorld, *texts: str, keys: tuple[str, ...]) -> int | N
 
 def test_batch_is_replayed_while_one_of_its_keys_is_in_the_window() -> None:
     world = serving_world()
-    world.master.appends._key_window.size_entries = 5
+    world.master.leader.appends._key_window.size_entries = 5
     batch, keys = ("a", "b", "c"), ("k1", "k2", "k3")
     world.append(*batch, keys=keys)
     for _ in range(4):
@@ -292,7 +294,7 @@ def test_superseded_leader_refuses_to_report_acks() -> None:
     world = serving_world()
     world.append("x")
     world.settle()
-    world.master.leader.superseded_reason = "epoch 2 was opened by node n"
+    world.master.single_voter.superseded_reason = "epoch 2 was opened by node n"
     for entry_id in (1, 2):
         out = world.master.step(ev.AckWaitRequested(RequestId(99), EntryId(entry_id)))
         assert refusal(next(e.outcome for e in out if isinstance(e, do.AnswerAppend))) is (

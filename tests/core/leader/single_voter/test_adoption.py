@@ -44,7 +44,7 @@ def test_longer_log_that_arrives_late_is_adopted_before_the_first_batch() -> Non
     world.unreachable = {2}
     world.dial_all()
     world.settle()
-    assert world.master.leader.phase is StartupPhase.SERVING
+    assert world.master.single_voter.phase is StartupPhase.SERVING
     world.unreachable = set()
     world.dial_all()
     world.settle()
@@ -146,7 +146,7 @@ def test_longer_log_damaged_after_the_leaders_head_does_not_block_forever(commit
     """The intact part is adopted, and the unreadable rest does not block the leader."""
     world = lagging_master(1, 5, commit_id=commit_id)
     world.dial_all()
-    bad = world.nodes[1].disk.rot(4, None)
+    bad = world.nodes[1].disk.corrupt(4, None)
     world.step(1, ev.DamageFound(bad))
     world.run(600)
     assert world.nodes[0].disk.head == FIVE[2].head
@@ -173,9 +173,9 @@ def test_donor_that_supplies_nothing_is_skipped_for_a_while() -> None:
 def test_longer_log_that_cannot_be_fetched_is_truncated_by_the_first_batch(*, quorum: bool) -> None:
     """The follower counts for the quorum. Otherwise no first batch could ever be written."""
     world = lagging_master(1, 3, quorum=quorum)
-    world.master.replicas.peers[0].donor_backoff_until = Tick(1_000_000)
+    world.master.leader.replicas.peers[0].donor_backoff_until = Tick(1_000_000)
     world.run(300)
-    assert world.master.leader.phase is StartupPhase.SERVING
+    assert world.master.single_voter.phase is StartupPhase.SERVING
     world.append("new", w=1)
     world.settle()
     world.check_at_rest()
@@ -212,7 +212,7 @@ def test_follower_is_streamed_to_if_the_log_reaches_its_head_during_the_search()
         world.hold(number, FIVE[:length], commit_id=0)
     world.begin()
     world.dial_all()
-    first, second = world.master.replicas.peers
+    first, second = world.master.leader.replicas.peers
     while second.match_search is None:
         world.act(next(iter(world.internal())))
     link = second.link
@@ -234,8 +234,8 @@ def test_match_search_restarts_if_the_leaders_log_has_grown() -> None:
         world.hold(number, FIVE[:length], commit_id=0)
     world.begin()
     world.dial_all()
-    first, second = world.master.replicas.peers
-    reading = world.nodes[0].reading
+    first, second = world.master.leader.replicas.peers
+    reading = world.nodes[0].read_jobs
     late: list[ev.Event] = []
     while not late:
         world.act(next(iter(world.internal())))

@@ -32,7 +32,7 @@ def test_donor_that_cannot_supply_its_log_is_dropped_for_another(
         "http://s1 " in line and "this master lost" in line for line in world.nodes[0].log_lines
     ):
         world.act(next(iter(world.internal())))
-    link = world.master.replicas.peers[0].link
+    link = world.master.leader.replicas.peers[0].link
     assert link is not None
     log_lines = len(world.nodes[0].log_lines)
     world.step(0, ev.Received(link, received))
@@ -52,7 +52,7 @@ def test_append_is_accepted_during_adoption_once_all_followers_have_reported() -
     world = SteppedWorld(2)
     for number, length in enumerate((1, 3, 1)):
         world.hold(number, FIVE[:length])
-    world.nodes[0].disk.is_loss_unsettled = True
+    world.nodes[0].disk.has_lost_tail = True
     world.begin()
     world.dial(1)
     world.step(0, ev.DialFailed(PeerIndex(1), "refused"))
@@ -67,9 +67,9 @@ def test_append_is_accepted_during_adoption_once_all_followers_have_reported() -
     assert "this log may lack entries, and http://s2 may hold them" in outcome.detail
     world.unreachable = set()
     world.dial(2)
-    while not all(peer.has_reported for peer in world.master.replicas.peers):
+    while not all(peer.has_reported for peer in world.master.leader.replicas.peers):
         world.act(next(iter(world.internal())))
-    assert world.master.leader.phase is StartupPhase.RECOVERING
+    assert world.master.single_voter.phase is StartupPhase.RECOVERING
     request = world.append("new", w=3)
     assert world.outcome(request) is None, "the append waits and is not refused"
     world.settle()
@@ -82,9 +82,9 @@ def test_losing_a_donor_late_leaves_time_for_the_other_followers(commit_id: int)
     """The other followers hold more and must be matched again, or ids would be reused."""
     world = lagging_master(1, 5, 5, commit_id=commit_id, slow_reads=True)
     world.dial_all()
-    while world.master.leader.adoption.donor is None:
+    while world.master.single_voter.adoption.donor is None:
         world.act(next(iter(world.internal())))
-    donor = world.master.leader.adoption.donor.index + 1
+    donor = world.master.single_voter.adoption.donor.index + 1
     request = world.append("new", w=1)
     run_with_hung_reads(world, hung=donor, seconds=4)
     world.cut(donor)
@@ -125,7 +125,7 @@ def test_donor_whose_disk_hung_becomes_active_again_when_it_responds() -> None:
 def test_donor_that_hangs_during_a_fetch_is_abandoned_and_retried_later() -> None:
     world = lagging_master(1, 5, commit_id=5, slow_reads=True)
     world.dial_all()
-    while world.master.leader.adoption.donor is None:
+    while world.master.single_voter.adoption.donor is None:
         world.act(next(iter(world.internal())))
     run_with_hung_reads(world, hung=1, seconds=15)
     assert "http://s1 did not send the requested entries in time" in world.nodes[0].log_lines

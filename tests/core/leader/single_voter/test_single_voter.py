@@ -9,7 +9,8 @@ import pytest
 
 from replog.core.effects import Stored
 from replog.core.types import NodeId
-from tests.core.harness.raft_node import Disk, FixedLeaderNode, Node
+from tests.core.harness.disk import Disk
+from tests.core.harness.raft_node import FixedLeaderNode, Node
 from tests.core.harness.raft_world import RaftWorld
 
 

@@ -11,16 +11,23 @@ from replog.core.events import LinkId, PeerIndex
 from replog.core.leader.progress import LinkState
 from replog.core.leader.single_voter.startup import StartupPhase
 from replog.core.messages import Hello, Refusal, RefusalKind, Welcome
-from replog.core.types import GENESIS, EntryId, Epoch, Incarnation, LogId, NodeId, Tick
+from replog.core.types import (
+    GENESIS,
+    NO_INCARNATION,
+    EntryId,
+    Epoch,
+    Incarnation,
+    LogId,
+    NodeId,
+)
 from tests.core.harness.disk import Disk, chain
 from tests.core.harness.lone_follower import sent
+from tests.core.harness.raft_node import FixedLeaderNode, Node
 from tests.core.harness.stepped_world import (
     LOG,
     SteppedWorld,
     deliver_first_message,
     hello,
-    new_master,
-    new_secondary,
     outcome_of_an_append,
     refusal,
     serving_world,
@@ -46,7 +53,7 @@ def test_a_new_epoch_is_above_those_of_the_log_whatever_is_stored() -> None:
     world.begin()
     world.dial_all()
     world.settle()
-    assert world.master.raft.leader.epoch == 4
+    assert world.master.leader.epoch == 4
     request = world.append("x", w=2)
     world.settle()
     assert world.outcome(request) == Stored(EntryId(2), EntryId(2), 2, 2)
@@ -80,7 +87,7 @@ def test_no_secondary_is_welcomed_before_the_epoch_is_durable() -> None:
 def test_leader_learns_of_a_rival_epoch_at_startup(epoch: int, owner: str, is_lost: bool) -> None:
     world = undialled_world()
     deliver_first_message(world, 0, hello(epoch=epoch, owner=owner))
-    assert bool(world.master.leader.superseded_reason) is is_lost
+    assert bool(world.master.single_voter.superseded_reason) is is_lost
     if is_lost:
         assert refusal(world.outcome(world.append("x"))) is RefusalReason.SUPERSEDED
 
@@ -91,8 +98,8 @@ def serving_alone(**settings: bool) -> SteppedWorld:
     world.unreachable = {1, 2}
     world.dial_all()
     world.settle()
-    assert world.master.leader.phase is StartupPhase.SERVING
-    assert world.master.raft.leader.epoch == 2
+    assert world.master.single_voter.phase is StartupPhase.SERVING
+    assert world.master.leader.epoch == 2
     return world
 
 
@@ -117,7 +124,7 @@ def test_restored_leader_adopts_entries_of_its_earlier_runs_that_arrive_late(epo
     assert "http://s2 may hold them" in outcome.detail, "it knows now that it lost entries"
     world.unreachable = set()
     world.run(400)
-    assert world.master.raft.leader.epoch == epoch + 1
+    assert world.master.leader.epoch == epoch + 1
     assert world.nodes[0].disk.log == LOG
     stored = world.append("x", w=2)
     world.settle()
@@ -137,7 +144,7 @@ def test_one_of_two_processes_on_copied_directories_gives_up() -> None:
     world = serving_alone()
     deliver_first_message(world, 0, hello(epoch=3, owner="m/copy"))
     world.step(0, ev.EpochStored(Epoch(4)))
-    assert not world.master.leader.superseded_reason
+    assert not world.master.single_voter.superseded_reason
     deliver_first_message(world, 0, hello(epoch=5, owner="m/copy"))
     assert refusal(world.outcome(world.append("x"))) is RefusalReason.SUPERSEDED
 
@@ -149,7 +156,7 @@ def test_reopened_epoch_is_sent_to_the_followers_of_the_previous_one() -> None:
     world.begin()
     world.unreachable = {2}
     world.run(100)
-    assert world.master.raft.leader.epoch == 2
+    assert world.master.leader.epoch == 2
     world.step(0, ev.LinkOpened(LinkId(9), PeerIndex(1)))
     world.step(0, ev.Received(LinkId(9), hello("s2", epoch=2, owner="m/earlier")))
     world.unreachable = set()
@@ -182,7 +189,7 @@ def test_epochs_that_the_old_leader_opened_alone_do_not_stop_its_successor() -> 
         world.hold(number, LOG[:2], commit_id=2, epoch=epoch)
         world.nodes[number].disk.owner = NodeId("old")
     world.unreachable = {2}
-    world.begin(take_over=True)
+    world.begin(takes_over=True)
     world.run(300)
     world.append("new", w=1)
     world.run(10)
@@ -200,19 +207,21 @@ def test_take_over_outbids_a_rival_while_its_epoch_is_being_stored() -> None:
     world.nodes[0].disk.owner = NodeId("n")
     world.restart(0)
     assert refusal(world.outcome(world.append("x"))) is RefusalReason.SUPERSEDED
-    world.restart(0, take_over=True)
+    world.restart(0, takes_over=True)
     deliver_first_message(world, 0, hello(epoch=5, owner="n"))
     world.step(0, ev.DialFailed(PeerIndex(1), "refused"))
-    assert world.master.leader.phase is StartupPhase.STORING_EPOCH
+    assert world.master.single_voter.phase is StartupPhase.STORING_EPOCH
     deliver_first_message(world, 1, hello("s2", epoch=5, owner="n"))
-    assert not world.master.leader.superseded_reason, "its own epoch 1005 is above"
+    assert not world.master.single_voter.superseded_reason, "its own epoch 1005 is above"
     deliver_first_message(world, 1, hello("s2", epoch=1005, owner="n"))
-    assert not world.master.leader.superseded_reason, "it has no batch yet, so it opens epoch 2005"
+    assert not world.master.single_voter.superseded_reason, (
+        "it has no batch yet, so it opens epoch 2005"
+    )
     world.step(0, ev.EpochStored(Epoch(1005)))
-    assert world.master.leader.phase is StartupPhase.STORING_EPOCH, "not epoch 1005 any more"
+    assert world.master.single_voter.phase is StartupPhase.STORING_EPOCH, "not epoch 1005 any more"
     world.step(0, ev.EpochStored(Epoch(2005)))
     deliver_first_message(world, 1, hello("s2", epoch=2005, owner="n"))
-    assert world.master.leader.superseded_reason, "it yields to the other leader"
+    assert world.master.single_voter.superseded_reason, "it yields to the other leader"
 
 
 def test_refused_connection_is_not_a_report_after_damage_at_startup() -> None:
@@ -252,7 +261,7 @@ def test_empty_leader_creates_a_log_at_once_if_no_follower_has_one() -> None:
     world.begin()
     world.dial_all()
     world.settle()
-    assert world.master.leader.phase is StartupPhase.SERVING
+    assert world.master.single_voter.phase is StartupPhase.SERVING
 
 
 def test_an_empty_directory_redials_refused_secondaries_for_a_second() -> None:
@@ -261,9 +270,9 @@ def test_an_empty_directory_redials_refused_secondaries_for_a_second() -> None:
     world.unreachable = {1, 2}
     world.dial_all()
     world.tick(99)
-    assert world.master.leader.phase is StartupPhase.AWAITING_HELLOS
+    assert world.master.single_voter.phase is StartupPhase.AWAITING_HELLOS
     world.tick(1)
-    assert world.master.leader.phase is not StartupPhase.AWAITING_HELLOS
+    assert world.master.single_voter.phase is not StartupPhase.AWAITING_HELLOS
 
 
 @pytest.mark.parametrize("is_late", [False, True])
@@ -294,11 +303,11 @@ def test_shared_log_continues_despite_a_follower_with_a_foreign_log() -> None:
     request = world.append("x", w=2)
     world.settle()
     assert isinstance(world.outcome(request), Stored)
-    assert world.master.replicas.peers[1].display_state is LinkState.DIVERGED
+    assert world.master.leader.replicas.peers[1].display_state is LinkState.DIVERGED
 
 
 def test_follower_accepts_one_of_two_processes_on_copied_directories() -> None:
-    secondary = new_secondary(Disk(NodeId("s")), now=Tick(0))
+    secondary = Node("http://s", False, (), Disk(NodeId("s"))).new_core(min)
     refusals = []
     for link, leader in ((LinkId(1), "first"), (LinkId(2), "second"), (LinkId(3), "first")):
         secondary.step(ev.LinkOpened(link))
@@ -313,8 +322,10 @@ def test_follower_accepts_one_of_two_processes_on_copied_directories() -> None:
 
 def test_restarted_leader_opens_an_epoch_above_those_of_its_earlier_runs() -> None:
     disk = Disk(NodeId("m"), log_id=LogId("log"), epoch=Epoch(2), owner=NodeId("m/earlier"))
-    disk.members = ("http://m", "http://s0")
-    master = new_master(disk, ("http://s0",))
+    disk.urls = ("http://m", "http://s0")
+    node = FixedLeaderNode("http://m", True, ("http://s0",), disk)
+    node.start(min, incarnation=NO_INCARNATION)
+    master = node.core
     master.step(ev.LinkOpened(LinkId(1), PeerIndex(0)))
     hello = Hello(1, NodeId("s"), LogId("log"), Epoch(2), NodeId("m/earlier"), 0.0)
     effects = master.step(ev.Received(LinkId(1), hello))
@@ -332,22 +343,22 @@ def test_of_two_masters_the_one_with_the_lower_epoch_gives_way(
     assert isinstance(outcome_of_an_append(world), Stored)
     result = Refusal(RefusalKind.NOT_A_SECONDARY, "no", Epoch(epoch), NodeId("x/run"), LogId("log"))
     if epoch == 1:
-        world.master.raft.leader.epoch = world.master.leader.claimed_epoch = Epoch(2)
+        world.master.leader.epoch = world.master.single_voter.claimed_epoch = Epoch(2)
     world.step(0, ev.Received(next(iter(world.wires)), result))
-    assert bool(world.master.leader.superseded_reason) is gives_way
+    assert bool(world.master.single_voter.superseded_reason) is gives_way
 
 
 def test_leader_dialled_as_a_follower_refuses_with_its_epoch() -> None:
-    assert undialled_world().master.refusal_for_other_leader().epoch_owner is None
+    assert undialled_world().master.single_voter.refusal_for_other_leader().epoch_owner is None
     world = serving_world()
-    result = world.master.refusal_for_other_leader()
+    result = world.master.single_voter.refusal_for_other_leader()
     assert (result.epoch, result.epoch_owner, result.log_id) == (
         Epoch(1),
         NodeId("m"),
         LogId("log"),
     )
-    world.master.leader.superseded_reason = "by another"
-    assert world.master.refusal_for_other_leader().epoch_owner is None
+    world.master.single_voter.superseded_reason = "by another"
+    assert world.master.single_voter.refusal_for_other_leader().epoch_owner is None
 
 
 def test_leader_of_another_log_is_not_a_rival() -> None:
@@ -355,7 +366,7 @@ def test_leader_of_another_log_is_not_a_rival() -> None:
     link = next(iter(world.wires))
     refusal = Refusal(RefusalKind.NOT_A_SECONDARY, "no", Epoch(9), NodeId("x"), LogId("other"))
     world.step(0, ev.Received(link, refusal))
-    assert not world.master.leader.superseded_reason
+    assert not world.master.single_voter.superseded_reason
 
 
 def test_wiped_leader_creates_no_log_after_meeting_another_leader() -> None:
