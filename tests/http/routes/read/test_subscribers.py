@@ -1,6 +1,7 @@
 """What subscribers share: wake-up rounds, reads and encoded events."""
 
 import asyncio
+import gc
 import json
 from unittest.mock import Mock
 
@@ -183,6 +184,25 @@ def test_disconnect_does_not_cancel_a_shared_read():
         assert node.chunks_read == 1
 
     _run(scenario, "a", "b")
+
+
+@pytest.mark.parametrize("next_id", [FIRST, EntryId(2)])
+def test_read_that_fails_after_its_subscriber_left_is_neither_logged_nor_cached(next_id, caplog):
+    async def scenario(node, subscribers):
+        await _wait_for_round(subscribers)
+        node.damaged_id = 1
+        async with subscribers._disk_read_lock:
+            subscriber = asyncio.create_task(subscribers.read_chunk(FIRST))
+            await until(lambda: subscribers._latest_read, "the read has started")
+            subscriber.cancel()
+            await asyncio.wait((subscriber,))
+        await asyncio.wait((subscribers._latest_read,))
+        node.damaged_id = None
+        assert (await subscribers.read_chunk(next_id)).next_id == 3
+
+    _run(scenario, "a", "b")
+    gc.collect()  # A task reports an unretrieved exception when it is freed.
+    assert [record.message for record in caplog.records if record.name == "asyncio"] == []
 
 
 def test_each_subscriber_gets_a_share_of_the_send_budget():
