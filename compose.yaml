@@ -1,5 +1,5 @@
 # Three nodes, each with its own volume, with failover enabled. See docs/operations/containers.md.
-# No depends_on between them: a master must start, and serve, while its secondaries are down.
+# No depends_on between them: a master must start, and serve, while a secondary is down.
 x-node: &node
   build: .
   restart: unless-stopped
@@ -24,6 +24,7 @@ services:
       REPLOG_ADVERTISE_URL: http://localhost:${MASTER_PORT:-8000}
       REPLOG_PEER_URL: http://master:8000
       REPLOG_FAILOVER: ${FAILOVER:-new}
+      REPLOG_BOOTSTRAP_QUORUM: ${BOOTSTRAP_QUORUM:-all} # two lost volumes start no second log
       REPLOG_WRITE_CONCERN: ${WRITE_CONCERN:-}
       REPLOG_LOG_LEVEL: ${LOG_LEVEL:-info}
       REPLOG_LOG_FORMAT: ${LOG_FORMAT:-plain}

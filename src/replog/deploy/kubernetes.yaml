@@ -8,7 +8,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: replog-nodes
-  podManagementPolicy: Parallel # a log begins, and goes on, with a majority of its nodes
+  podManagementPolicy: Parallel # a log begins with all its nodes, and goes on with a majority
   selector:
     matchLabels: {app: replog}
   template:

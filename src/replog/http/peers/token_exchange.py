@@ -183,6 +183,12 @@ class TokenExchange:
             async with asyncio.timeout(EXCHANGE_TIMEOUT_S):
                 request = ExchangeRequest(shared.digest, wants_file=wants_file)
                 response = await self._send(member, request)
+                if response.digest != request.digest and not response.records:
+                    # A node that lost its volume has a new id, and knows nobody to ask. Without
+                    # the tokens, it would reject `replog doctor` while the cluster has no master.
+                    records = [*shared.records.values()]
+                    request = ExchangeRequest(shared.digest, records, wants_file)
+                    response = await self._send(member, request)
                 result.add_responder(member, response.node_id)
                 result.files[url] = response.file
                 if response.digest != request.digest:

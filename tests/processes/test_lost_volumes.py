@@ -1,0 +1,85 @@
+"""Nodes that come back with empty volumes start no second log, and the survivor's log is kept."""
+
+import json
+import re
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.support.joined_cluster import JoinedCluster
+from tests.support.waiting import wait_until
+
+
+def replace_volumes(cluster, names):
+    for name in names:
+        cluster.node[name].end(signal.SIGKILL)
+    for name in names:
+        shutil.rmtree(cluster.node[name].directory)
+        cluster.join(cluster.node[name])
+        cluster.node[name].start()
+    for name in names:
+        cluster.wait_live(name)
+
+
+def readiness(cluster, name):
+    """Use the nodes' token, because the other tokens were lost with the volumes."""
+    token = json.loads(cluster.secret_file.read_text())["node_token"]
+    return cluster.request(name, "GET", "/readyz", token=token)
+
+
+def follow_doctor(cluster, survivor):
+    def find():
+        report = cluster.run("doctor", "--json").stdout or "{}"
+        findings = json.loads(report).get("findings", ())
+        return next((one for one in findings if "--take-over" in one["advice"]), None)
+
+    finding = wait_until(find, "doctor advises a take-over", explain=cluster.explain)
+    node = cluster.node[survivor]
+    assert finding["url"] == node.url
+    node.end(signal.SIGTERM)
+    node.start(*re.search(r"with (--[^;]+);", finding["advice"])[1].split())
+    cluster.wait_healthy()
+    for name in cluster.node:
+        assert [row["message"] for row in cluster.request(name, "GET", "/logs").json()] == ["kept"]
+
+
+@pytest.mark.slow
+def test_first_node_and_another_wait_for_the_survivor(tmp_path):
+    with JoinedCluster(tmp_path) as cluster:
+        assert cluster.run("append", "kept", "-w", "all").returncode == 0
+        first, survivor = cluster.node["a"], cluster.node["c"]
+        survivor.end(signal.SIGKILL)
+        replace_volumes(cluster, "ab")
+        reason = f"waiting for {survivor.url} to respond"
+        wait_until(lambda: reason in first.output(), "a logs its wait", explain=cluster.explain)
+        assert reason in readiness(cluster, "a").text
+        assert [readiness(cluster, name).status_code for name in "ab"] == [503, 503]
+        survivor.start()
+        follow_doctor(cluster, "c")
+
+
+@pytest.mark.slow
+def test_doctor_finds_the_survivor_although_the_new_nodes_copied_its_log(tmp_path):
+    cluster = JoinedCluster(tmp_path)
+    master = cluster.node["a"]
+    master.settings["REPLOG_ELECTION_TIMEOUT"] = "60"  # It leads until the others are back.
+    with cluster:
+        assert cluster.run("append", "kept", "-w", "all").returncode == 0
+        replace_volumes(cluster, "bc")
+        wait_until(
+            lambda: all("kept" in cluster.request(name, "GET", "/logs").text for name in "bc"),
+            "the new nodes have copied the log",
+            explain=cluster.explain,
+        )
+        master.end(signal.SIGKILL)
+        master.start()
+        follow_doctor(cluster, "a")
+
+
+def test_compose_without_tls_requires_all_nodes_for_a_new_log():
+    compose = yaml.safe_load((Path(__file__).parents[2] / "compose.yaml").read_text())
+    environment = compose["services"]["master"]["environment"]
+    assert environment["REPLOG_BOOTSTRAP_QUORUM"] == "${BOOTSTRAP_QUORUM:-all}"
