@@ -13,10 +13,11 @@ from __future__ import annotations
 from binascii import hexlify
 from bisect import bisect_right
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from operator import add
 from typing import Final
 
+from replog.core.errors import StorageError
 from replog.core.types import EntryId
 from replog.storage.format.batches import BatchBoundary
 from replog.storage.format.entry_metadata import (
@@ -57,6 +58,9 @@ from replog.storage.segment_set import SegmentSet
 
 AVERAGE_LINE_GAP_BYTES_MAX: Final = 16 * 1024
 """If the requested lines are on average farther apart than this, each is read separately."""
+
+SEGMENTS_PER_READ_MAX: Final = 32
+"""Scattered entries share a read, because a switch between threads costs more than an entry."""
 
 CACHED_TRAILER_BYTES_MIN: Final = 2048
 TRAILER_CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -149,7 +153,26 @@ class MetadataReader:
             TopicsNotReadyError: a trailer says that an entry does not match the filter `topic`.
             DamagedLogError: the entries are trimmed or fail verification.
         """
-        return retry_if_replaced(lambda: self._lines_of_segment(topic, ids, fields))
+        parts, size = list[bytes](), 0
+        while True:
+            try:
+                read = partial(self._lines_of_segment, topic, ids, fields)
+                lines, last_id = retry_if_replaced(read)
+            except StorageError:
+                if not parts:
+                    raise
+                break  # Serve the intact entries first. The next call starts with the failed one.
+            parts.append(lines)
+            ids, size = ids[bisect_right(ids, last_id) :], size + len(lines)
+            is_full = size >= CHUNK_BYTES // 2 or len(parts) == SEGMENTS_PER_READ_MAX
+            if is_full or not ids or not self._has_index(ids[0]):
+                break
+        return b"".join(parts), last_id
+
+    def _has_index(self, id: EntryId) -> bool:
+        """Return whether reading `id` is quick. Otherwise its whole segment is verified first."""
+        segment = self._segment_set.segment_containing(id)
+        return segment is not None and self._segment_set.stored_index(segment) is not None
 
     def _lines_of_segment(
         self, topic: str, ids: Sequence[EntryId], fields: MetadataFields

@@ -1,0 +1,59 @@
+"""Reads of entries that lie in many segments."""
+
+import json
+
+import pytest
+
+from replog.core.errors import DamagedLogError
+from replog.storage.reading.metadata_reader import SEGMENTS_PER_READ_MAX
+from replog.storage.reading.topic_index import TopicsNotReadyError
+from tests.storage.logs import SEGMENTS, append_durably, index_files, new_log, open_log
+
+IDS = range(1, 41)
+
+
+@pytest.fixture
+def stored():
+    """Return a disk and a log with one entry in each segment. Entry 5 has no topic."""
+    disk, log = new_log()
+    for entry_id in IDS:
+        append_durably(log, "x" * 1100, topics={} if entry_id == 5 else {"t": (entry_id,)})
+    return disk, log
+
+
+def read_ids(log, ids, topic="*"):
+    lines, last_id = log.lines_for_ids(topic, ids)
+    found = [json.loads(line)["id"] for line in lines.splitlines()]
+    assert found[-1] == last_id
+    return found
+
+
+def test_one_read_continues_through_a_limited_number_of_segments(stored):
+    _, log = stored
+    assert read_ids(log, [2, 9, 40]) == [2, 9, 40]
+    assert read_ids(log, IDS) == [*IDS[:SEGMENTS_PER_READ_MAX]]
+
+
+def test_corruption_in_a_later_segment_fails_the_next_read(stored):
+    disk, log = stored
+    disk.flip_bit(f"{SEGMENTS}/{9:020}.ndjson", 500, 1)
+    assert read_ids(log, [2, 3, 9, 12]) == [2, 3]
+    assert log.damage[0].first_id == 9
+    with pytest.raises(DamagedLogError):
+        read_ids(log, [9, 12])
+
+
+def test_wrong_topic_in_a_later_segment_fails_the_next_read(stored):
+    _, log = stored
+    assert read_ids(log, [3, 4, 5, 6], "t") == [3, 4]
+    with pytest.raises(TopicsNotReadyError):
+        read_ids(log, [5, 6], "t")
+
+
+def test_read_ends_before_a_segment_that_must_be_verified_first(stored):
+    disk, log = stored
+    log.close()
+    log = open_log(disk)
+    del index_files(disk)[f"{9:020}.index"]
+    assert read_ids(log, [2, 3, 9, 12]) == [2, 3]
+    assert read_ids(log, [9, 12]) == [9, 12]
