@@ -3,7 +3,7 @@
 import asyncio
 import gc
 import json
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from hypothesis import given
@@ -16,11 +16,10 @@ from replog.http.routes.read.stream_format import StreamFormat, encode_sse_event
 from replog.http.routes.read.subscribers import (
     IN_FLIGHT_BYTES_MAX,
     WAKE_GROUP_SIZE,
-    WHOLE_LOG,
     OpenStream,
-    StreamSelection,
     Subscribers,
 )
+from replog.node.read_plan import WHOLE_LOG, Selection
 from replog.storage.format.lines import encode_message, entry_line
 from tests.http.fake_node import FakeNode
 from tests.support.nodes import until
@@ -125,12 +124,8 @@ def test_only_the_first_group_is_woken_to_read_entries_with_metadata(monkeypatch
     async def scenario(node, subscribers):
         count, send_nowait = 3 * WAKE_GROUP_SIZE, Mock(return_value=True)
         node.lines = _lines("a")
-
-        async def entries(*_):
-            yield node.lines[0]
-
-        node.topics = Mock(entries=entries)
-        tasks = _wait_with_streams(subscribers, count, send_nowait, StreamSelection("*"))
+        node.topics = Mock(lines_for_range=AsyncMock(return_value=(node.lines[0], FIRST)))
+        tasks = _wait_with_streams(subscribers, count, send_nowait, Selection("*"))
         await until(lambda: len(subscribers._waiting) == count, "all streams wait")
         node.commit_watcher.make_visible(FIRST)
         await until(lambda: send_nowait.call_count == 2 * WAKE_GROUP_SIZE, "the round ends")
