@@ -1,4 +1,5 @@
 # `promtool test rules`: when each alert of deploy/alerts.yaml fires, and when not.
+# Every case uses Prometheus's default scrape and evaluation intervals of one minute.
 rule_files: [../../src/replog/deploy/alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -151,14 +152,14 @@ tests:
               summary: The consumer still is making no progress, or has failed entries
 
   - name: disks that fill within a day, later, and are full already
-    interval: 10m
+    interval: 1m
     input_series:
       - series: replog_disk_free_bytes{job="replog", instance="soon"}
-        values: 100e9-1e9x60
+        values: 100e9-1e8x600
       - series: replog_disk_free_bytes{job="replog", instance="later"}
-        values: 100e9-1e8x60
+        values: 100e9-1e7x600
       - series: replog_disk_free_bytes{job="replog", instance="full"}
-        values: 4096x60
+        values: 4096x600
     alert_rule_test:
       - eval_time: 8h
         alertname: ReplogDiskFills
@@ -263,6 +264,24 @@ tests:
             exp_annotations: {summary: "The notary alone is down or cannot read the log, so new entries are not being signed"}
           - exp_labels: {job: notary, instance: down, severity: critical}
             exp_annotations: {summary: "The notary down is down or cannot read the log, so new entries are not being signed"}
+
+  - name: a notary that reports tampering in one scrape, and then exits
+    interval: 1m
+    input_series:
+      - series: replog_notary_forked{job="notary", instance="exited"}
+        values: 0 0 1 stale
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogNotaryForked}
+      - &forked
+        eval_time: 2m
+        alertname: ReplogNotaryForked
+        exp_alerts:
+          - exp_labels: {job: notary, instance: exited, severity: critical}
+            exp_annotations:
+              summary: The log differs from what the notary exited has signed, which may be tampering
+      - {<<: *forked, eval_time: 4m}
+      - {<<: *forked, eval_time: 24h}
+      - {eval_time: 25h, alertname: ReplogNotaryForked}
 
   - name: relays that are well, restarted once, blocked, behind, and exiting again and again
     interval: 1m

@@ -6,9 +6,12 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.project.source import ROOT
 from tests.support.tools import needs
+
+ALERTS = re.findall(r"- alert: (\w+)", (ROOT / "src/replog/deploy/alerts.yaml").read_text())
 
 
 @pytest.mark.slow
@@ -17,6 +20,13 @@ def test_alert_rules_pass_their_promtool_tests():
     command = ["promtool", "test", "rules", str(Path(__file__).with_name("alerts.yaml"))]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_each_alert_is_shown_to_fire_at_the_default_intervals_of_prometheus():
+    suite = yaml.safe_load(Path(__file__).with_name("alerts.yaml").read_text())
+    assert {suite["evaluation_interval"], *(case["interval"] for case in suite["tests"])} == {"1m"}
+    checks = [check for case in suite["tests"] for check in case["alert_rule_test"]]
+    assert {check["alertname"] for check in checks if "exp_alerts" in check} == set(ALERTS)
 
 
 @needs("promtool")
@@ -55,7 +65,6 @@ def test_dashboard_filters_by_cluster_even_when_all_nodes_are_down(tmp_path):
 
 
 def test_each_alert_has_a_paragraph_that_says_what_to_do():
-    alerts = re.findall(r"- alert: (\w+)", (ROOT / "src/replog/deploy/alerts.yaml").read_text())
     operations = (ROOT / "docs/operations/monitoring.md").read_text()
-    assert len(alerts) == 14
-    assert re.findall(r"^### (Replog\w+)$", operations, re.MULTILINE) == alerts
+    assert len(ALERTS) == 14
+    assert re.findall(r"^### (Replog\w+)$", operations, re.MULTILINE) == ALERTS

@@ -122,8 +122,9 @@ groups:
           summary: "{{ $labels.instance }} has refused or altered ingested records"
 
       # Send these to the notary's operator, not to the nodes' administrators. The job is `notary`.
+      # The notary exits after it has reported tampering, so the range keeps the alert firing.
       - alert: ReplogNotaryForked
-        expr: replog_notary_forked > 0
+        expr: max_over_time(replog_notary_forked[1d]) > 0
         labels:
           severity: critical
         annotations:
