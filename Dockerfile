@@ -24,7 +24,8 @@ ENV PATH=/opt/replog/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     REPLOG_HOST=0.0.0.0 \
     REPLOG_DEFAULT_DATA_DIR=/data
-USER replog
+# Kubernetes can check `runAsNonRoot` only against a numeric user.
+USER 10001:10001
 WORKDIR /data
 VOLUME /data
 STOPSIGNAL SIGTERM
