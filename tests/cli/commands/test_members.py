@@ -1,9 +1,12 @@
 """`replog members`: its output, and how it requests a change and waits for it."""
 
 import json
+from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
+from replog.cli.commands import members
 from tests.cli.scripted_node import ScriptedResponse, scripted_node, unreachable_node
 
 NEW = "http://127.0.0.1:1"
@@ -14,8 +17,25 @@ def row(url, *, vote=True, master=False, lag=0):
     return {**ids, "vote": vote, "master": master, "health": "HEALTHY", "lag": lag}
 
 
-def nodes(*rows, number=7, **fields):
-    return ScriptedResponse(json.dumps({"number": number, "nodes": rows, **fields}).encode())
+def nodes(*rows, number=7, status=200, **fields):
+    body = json.dumps({"number": number, "nodes": rows, **fields})
+    return ScriptedResponse(body.encode(), status)
+
+
+def refusal(name, status):
+    problem = {"type": f"/problems/{name}", "title": "No", "status": status, "detail": "because"}
+    body = json.dumps({**problem, "retryable": False, "nodes": []})
+    return ScriptedResponse(body.encode(), status)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """Make each pause of the command take ten seconds of virtual time."""
+    clock = SimpleNamespace(now=0)
+    clock.monotonic = lambda: clock.now
+    clock.sleep = lambda _: setattr(clock, "now", clock.now + 10)
+    monkeypatch.setattr(members, "time", clock)
+    return clock
 
 
 def request_lines(node):
@@ -65,7 +85,8 @@ def test_add_is_resent_to_a_new_master_that_lacks_the_node(node):
     with scripted_node() as other:
         old = [row(node.url, master=True), row(other.url)]
         new = [row(node.url), row(other.url, master=True)]
-        node.responses = [nodes(*old), nodes(*old), nodes(*new), nodes(*new), nodes(*new, row(NEW))]
+        node.responses = [nodes(*old), nodes(*old, status=202), nodes(*new)]
+        node.responses += [nodes(*new, status=202), nodes(*new, row(NEW))]
         assert node.run("members", "add", NEW).exit_code == 0
     assert request_lines(node) == ["GET /members", "POST /members"] * 2 + ["GET /members"]
 
@@ -97,11 +118,60 @@ def test_remove_works_through_the_node_being_removed(node):
     assert request_lines(node)[1] == f"DELETE /members?node={node.url[-4:]}"
 
 
+def test_remove_succeeds_if_only_the_removed_node_is_reachable(node):
+    """A forwarded port leads to one node, which learns nothing after its own removal."""
+    master = row(unreachable_node().url, master=True)
+    node.responses = [nodes(master, row(node.url)), nodes(master, committed=True)]
+    result = node.run("members", "remove", node.url, "--json")
+    assert (result.exit_code, json.loads(result.stdout)["nodes"]) == (0, [master])
+
+
+@pytest.mark.parametrize("change", ["add", "remove", "lead"])
+@pytest.mark.parametrize("has_master", [True, False])
+def test_change_without_progress_fails_after_a_minute(node, clock, change, has_master):
+    stuck = [row(node.url, master=has_master), row(NEW, vote=change != "add", lag=5)]
+    node.responses = [nodes(*stuck)] * 20
+    result = node.run("members", change, NEW)
+    assert (result.exit_code, result.stdout, clock.now) == (1, "", 60)
+    assert "may still complete" in result.stderr
+
+
+def test_add_waits_for_as_long_as_the_new_node_catches_up(node, clock):
+    first = row(node.url, master=True)
+    node.responses = [nodes(first, row(NEW, vote=False, lag=lag)) for lag in range(20, 0, -1)]
+    node.responses.append(nodes(first, row(NEW)))
+    assert (node.run("members", "add", NEW).exit_code, clock.now) == (0, 200)
+
+
+def test_wait_for_a_response_is_reported_without_a_terminal(node, monkeypatch):
+    notes = []
+    monkeypatch.setattr(members, "NOTICE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(
+        members, "print_pending_note", lambda text: (notes.append(text), node.release())
+    )
+    node.responses = [replace(nodes(row(node.url, master=True)), waits=True)]
+    assert node.run("members").exit_code == 0
+    assert notes[0] == "waiting for a node to respond"
+
+
+@pytest.mark.parametrize(("retry_for", "code"), [("30", 0), ("20", 1)])
+def test_refused_change_is_repeated_for_the_given_time(node, clock, retry_for, code):
+    first = row(node.url, master=True)
+    node.responses = [nodes(first), refusal("change-refused", 409)] * 3
+    node.responses += [nodes(first), nodes(first, row(NEW))]
+    assert node.run("members", "add", NEW, "--retry-for", retry_for).exit_code == code
+
+
+def test_retrying_accepts_an_added_voter_but_not_the_removal_of_an_unknown_node(node):
+    first = row(node.url, master=True)
+    node.responses = [nodes(first, row(NEW)), nodes(first), refusal("unknown-node", 404)]
+    assert node.run("members", "add", NEW, "--retry-for", "300").exit_code == 0
+    assert node.run("members", "remove", NEW, "--retry-for", "300").exit_code == 3
+
+
 @pytest.mark.parametrize(("status", "code"), [(404, 3), (409, 1), (503, 1)])
 def test_refusal_exits_with_its_reason(node, status, code):
-    problem = {"type": "/problems/x", "title": "No", "status": status, "detail": "because"}
-    refusal = ScriptedResponse(json.dumps({**problem, "retryable": False}).encode(), status)
-    node.responses = [nodes(row(node.url, master=True)), refusal]
+    node.responses = [nodes(row(node.url, master=True)), refusal("x", status)]
     result = node.run("members", "lead", NEW)
     assert (result.exit_code, result.stderr) == (code, f"replog: No: because (HTTP {status})\n")
 
