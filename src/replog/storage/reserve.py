@@ -29,6 +29,7 @@ RECOVERY_BYTES: Final = 128 * 1024
 RESUME_FREE_BYTES: Final = 64 * 1024
 """A shortage ends only once this much is free, so that the node does not flap on a full disk."""
 _FIRST_RELEASE_BYTES: Final = 8 * 1024
+_HOLE_FILL_BYTES: Final = 64 * 1024
 
 _Result = TypeVar("_Result")
 
@@ -49,12 +50,15 @@ class SpaceReserve:
         self._path = join(directory, RESERVE_NAME)
         self.shortage = ""
         self.held_bytes = 0
+        self._is_renewed = False
 
     def replenish(self, log_bytes: int) -> None:
         """Resize the reserve for a log of this size, and update `shortage`. This never raises."""
         steps = log_bytes // LOG_BYTES_PER_RESERVE_BYTE // RESERVE_BYTES_MIN
         size = min((1 + steps) * RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
         try:
+            if not self._is_renewed:
+                self._renew()
             if self.shortage:
                 self._resize(size + RESUME_FREE_BYTES)
             self._resize(size)
@@ -122,6 +126,36 @@ class SpaceReserve:
                 self._filesystem.remove(self._path)
                 return True
         return False
+
+    def _renew(self) -> None:
+        """Replace the file of an earlier run, whose size need not be space that it can release.
+
+        A copy of the directory may have made it sparse or compressed, or may share its blocks. The
+        old file stays until the new one is complete, because another program could take its space.
+        """
+        filesystem, size, new_path = self._filesystem, self._size(), f"{self._path}.new"
+        if size:
+            try:
+                if filesystem.exists(new_path):
+                    filesystem.remove(new_path)
+                with closing(filesystem.open(new_path, writable=True, create=True)) as file:
+                    file.allocate(0, size)
+                filesystem.rename(new_path, self._path)
+            except OSError:
+                with suppress(OSError):
+                    filesystem.remove(new_path)
+                self._fill_holes(size)
+        self._is_renewed = True
+
+    def _fill_holes(self, size: int) -> None:
+        """Allocate the file in place, and end it where the disk has no more space."""
+        with closing(self._filesystem.open(self._path, writable=True)) as file:
+            for offset in range(0, size, _HOLE_FILL_BYTES):
+                try:
+                    file.allocate(offset, min(_HOLE_FILL_BYTES, size - offset))
+                except OSError:
+                    file.truncate(offset)
+                    return
 
     def _size(self) -> int:
         return self._filesystem.size(self._path) if self._filesystem.exists(self._path) else 0
