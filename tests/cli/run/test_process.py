@@ -106,7 +106,8 @@ print(open("/proc/self/status").read())
 def test_file_descriptor_table_is_preallocated():
     """Growing the table would stall the event loop, because all threads share it."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    assert hard == resource.RLIM_INFINITY or hard >= MANY, "the limit of this machine is too low"
+    if hard != resource.RLIM_INFINITY and hard < MANY:
+        pytest.skip(f"needs a higher limit on open files (ulimit -Hn is {hard}, below {MANY})")
     limit, *status = run(PROGRAM).splitlines()
     assert int(limit) == MANY
     [size] = [line.split()[1] for line in status if line.startswith("FDSize:")]
