@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 import yaml
 
+from replog.testing import free_ports
+from tests.cli.runner import invoke
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.waiting import wait_until
 
@@ -77,6 +80,30 @@ def test_doctor_finds_the_survivor_although_the_new_nodes_copied_its_log(tmp_pat
         master.end(signal.SIGKILL)
         master.start()
         follow_doctor(cluster, "a")
+
+
+@pytest.mark.slow
+def test_doctor_on_an_empty_first_node_points_to_a_survivor_behind_a_published_port(tmp_path):
+    """As in a container, where the other nodes' client URLs do not work."""
+    with ProcessCluster(tmp_path, failover=True) as cluster:
+        cluster.start_all()
+        cluster.wait_voting()
+        for name in cluster.nodes:
+            cluster.kill(name)
+        for name in (MASTER, S1):
+            cluster.empty(name)
+        url, [closed_port] = cluster.url(S2), free_ports(1)
+        client_url = f"http://127.0.0.1:{closed_port}"
+        cluster.node[S2].start("--peer-url", url, "--advertise-url", client_url)
+        wait_live(cluster, S2)
+        for name in (MASTER, S1):
+            cluster.start(name)
+        for asked, advice in ((cluster.url(MASTER), f"doctor --url {url}"), (url, "--take-over")):
+            wait_until(
+                lambda url=asked, text=advice: text in invoke("doctor", "--url", url).output,
+                f"doctor advises {advice}",
+                explain=lambda url=asked: invoke("doctor", "--url", url).output,
+            )
 
 
 def test_compose_without_tls_requires_all_nodes_for_a_new_log():

@@ -68,7 +68,9 @@ def add_voting_health(report: Health, core: Raft) -> Health:
     if core.members is None:
         remote_urls = tuple(distinct_url(remote, core.remotes) for remote in core.remotes)
         lacks_members = report.role is Role.SECONDARY and not report.members
-        return replace(report, members=remote_urls) if lacks_members else report
+        if not lacks_members:
+            return report
+        return replace(report, members=remote_urls, reasons=(*report.reasons, *_log_hint(core)))
     urls = {node.node_id: node.url for node in list_members(core)}
     voted_for, own_id = node_id_from_owner(core.voted_for), report.node_id
     votes = sorted(core.votes, key=lambda node_id: (node_id != own_id, node_id))
@@ -96,6 +98,14 @@ def add_voting_health(report: Health, core: Raft) -> Health:
     )
     members = tuple(urls.values()) if report.role is Role.SECONDARY else report.members
     return replace(report, voting=voting, master=master, secondaries=secondaries, members=members)
+
+
+def _log_hint(core: Raft) -> tuple[str, ...]:
+    """Tell an empty node's operator where the log is. In a container, only a peer URL may work."""
+    urls = [remote.peer_url for remote in core.remotes if remote.hello and remote.hello.log_id]
+    if core.state.log_id is not None or not urls:
+        return ()
+    return (f"{urls[0]} has the log. If no master appears, run: replog doctor --url {urls[0]}",)
 
 
 def removed_node_reasons(core: Raft) -> tuple[str, ...]:

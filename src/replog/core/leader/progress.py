@@ -67,7 +67,7 @@ class Remote:
         opened_at: when the link was opened.
         last_contact_at: when the link was opened or last received anything.
         is_joining: an operator is adding it, and it is not a member yet.
-        is_seed: it is configured or announced, but not listed; a member may have moved to its address.
+        is_seed: its URL is configured or announced but not listed; a member may have moved there.
         is_removed: it is no longer dialled.
     """
 
