@@ -1,5 +1,7 @@
 """The console's Entries view in a real browser. NETWORK."""
 
+import csv
+import io
 import json
 import re
 import shlex
@@ -8,13 +10,15 @@ import signal
 import subprocess
 import sys
 from datetime import UTC, datetime
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlencode
+from zoneinfo import ZoneInfo
 
 import pytest
 
 from replog import Client
 from tests.console.page import Console, assert_accessible, assert_fits
 from tests.support.cluster import MASTER, S1, ProcessCluster, call, clean_environment, replog
+from tests.support.empty_searches import EMPTY_SEARCHES
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.old_log import OldLog
 from tests.support.tools import needs
@@ -24,6 +28,10 @@ pytestmark = [needs("chromium"), pytest.mark.slow]
 
 LOG = OldLog(entries=4500, segments=20, users=3, end=datetime(2025, 12, 27, tzinfo=UTC))
 AWKWARD = """it's "5 %" of $HOME & \\ <b>Łódź</b>"""
+OPEN_FRAGMENT = """fragment => new Promise(drawn => {
+  addEventListener('hashchange', () => drawn(), {once: true})
+  location.hash = fragment
+})"""
 
 
 @pytest.fixture(scope="module")
@@ -112,7 +120,8 @@ def test_auditor_finds_shares_and_downloads_what_a_user_did_on_one_day(tmp_path,
         )
         wait_for_ids(limited, [other.id for other in day if other.topic.startswith("user-")])
         limited.wait_for_text("#entry pre", "r000000002")
-        limited.submit("#find", "topic:user-*")
+        limited.submit("#find", "topic=user-*")
+        limited.page.get_by_role("link", name="topic:user-*").click()
         ids = [other.id for other in LOG if other.topic.startswith("user-")]
         wait_for_ids(limited, ids[-100:])
         cluster.node["a"].end(signal.SIGKILL)
@@ -164,6 +173,72 @@ def test_terms_are_understood_in_any_order_or_refused(url, browser):
     console.submit("#find", "where:items[0]=1 until:2001-01-01")
     console.wait_for_text("#status", "^The search failed.*PATH=VALUE")
     console.close(expected="400")
+
+
+def test_empty_search_names_its_cause_and_links_to_another(url, browser):
+    console = open_entries(browser, url)
+    page = console.page
+    for search in EMPTY_SEARCHES:
+        # No entry is this old. The link must keep the period.
+        period = [("until", "2001-01-01T00:00:00Z")]
+        page.evaluate(OPEN_FRAGMENT, f"#entries?{urlencode(search.typed_filters + period)}")
+        console.wait_for_text("#hints", search.cause)
+        links = [link.get_attribute("href") for link in page.locator("#hints a").all()]
+        expected = [search.suggested_filters + period] if search.suggested else []
+        assert [parse_qsl(link.partition("?")[2]) for link in links] == expected, search
+    entry = next(iter(LOG))
+    console.submit("#find", f"by={entry.by} topic={entry.topic} until:{entry.time[:4]}-12-31")
+    console.wait_for_text("#hints a", f"^by:{entry.by} topic:{entry.topic} until:")
+    assert_accessible(page, "light")
+    page.click("#hints a")
+    console.wait_for_text("#status", r"^\d+ found")
+    assert page.is_hidden("#hints")
+    console.close()
+
+
+def test_shared_link_shows_its_results_first_on_a_phone(url, browser):
+    fragment = "#entries?by=shop&since=2024-03-05&until=2025-03-06"
+    console = Console(browser, url, fragment=fragment, viewport={"width": 375, "height": 667})
+    page = console.page
+    console.wait_for_text("#status", "found")
+    row = page.locator(".row").first.bounding_box()
+    assert row["y"] + row["height"] < 667 * 3 / 4
+    page.click("#show-filters")
+    console.submit("[name=by]", "billing")
+    console.wait_for_text("#chips", "Author billing")
+    assert_fits(page, 320)
+    console.close()
+
+
+def test_csv_has_the_columns_of_the_table_and_no_formulas(url, browser):
+    cells = {
+        AWKWARD: AWKWARD, "a,b\r\nc": "a,b\r\nc", "=1+1": "'=1+1", "+1": "'+1", "-1+1": "'-1+1",
+        "@A1": "'@A1", " =1": "' =1", "\t=1": "'\t'=1", 'a;=1;"=2\n=3': "a;'=1;'\"=2\n'=3",
+        "-12.5": "-12.5", "\0=1": "\\u0000=1", "x" * 40_000: "x" * 32_000 + "… [truncated]",
+    }  # fmt: skip
+    event = {"name": "Müller", "=sum": "=2", "big": 2**64 + 1}
+    with Client(url) as client:
+        first = client.append_many([json.dumps(event), *cells], topic="=csv").first
+        time = client.get(first, details=True).time.astimezone(ZoneInfo("Asia/Tokyo"))
+    fragment = "#entries?topic==csv&column=name&column==sum"
+    console = Console(browser, url, fragment=fragment, timezone_id="Asia/Tokyo")
+    page = console.page
+    page.select_option("[name=zone]", "local")
+    wait_for_ids(console, range(first, first + len(cells) + 1))
+    with page.expect_download() as started:
+        page.click("#download-csv")
+    assert started.value.suggested_filename.endswith(".csv")
+    text = started.value.path().read_bytes().decode()
+    assert text[0] == "\ufeff"
+    header, row, *rows = csv.reader(io.StringIO(text[1:], newline=""))
+    assert header == ["Id", "Time (Asia/Tokyo)", "Author", "Topic", "name", "'=sum", "Message"]
+    message = json.dumps(event, ensure_ascii=False)
+    assert row == [str(first), f"{time:%F %T}", "", "'=csv", "Müller", "'=2", message]
+    assert [row[4:] for row in rows] == [["", "", cell] for cell in cells.values()]
+    with_semicolons = csv.reader(io.StringIO(text, newline=""), delimiter=";")
+    assert [cell for row in with_semicolons for cell in row if cell.startswith("=")] == []
+    console.wait_for_text("#download-status", r"^Downloaded 13 entries.*\[truncated\]")
+    console.close()
 
 
 def test_json_is_exact_and_its_fields_become_filters_and_columns_by_keyboard(url, browser):

@@ -9,12 +9,14 @@ import { formatShortTime, parseTime } from './times.js'
 export const FILTER_NAMES = ['contains', 'where', 'by', 'topic', 'since', 'until']
 const ALIASES = new Map([
   ['text', 'contains'],
+  ['message', 'contains'],
   ['field', 'where'],
   ['author', 'by'],
 ])
 const TERM_PATTERN = /(?:"(?:\\.|[^"\\])*"|\S)+/g
 const QUOTING_HINT = 'To search for it as text, put it in double quotes.'
 
+export const filterName = word => ALIASES.get(word?.toLowerCase()) ?? word?.toLowerCase()
 export const isTimeFilter = name => name === 'since' || name === 'until'
 export const isFieldPath = path => /^[^=]*[^=!<>]$/.test(path)
 
@@ -69,7 +71,7 @@ export function parseTerms(text) {
   const words = []
   for (const term of text.match(TERM_PATTERN) ?? []) {
     const [, prefix, value] = /^([-!]?[a-z][\w.]*):(?!\/\/)(.*)/i.exec(term) ?? []
-    const name = ALIASES.get(prefix?.toLowerCase()) ?? prefix?.toLowerCase()
+    const name = filterName(prefix)
     if (name === 'where') pairs.push([name, parseCondition(value)])
     else if (value || FILTER_NAMES.includes(name)) pairs.push([name, unquote(value)])
     else if (/^[\p{L}_@][\p{L}\w.-]*(!?=|[<>])/u.test(term))
@@ -112,7 +114,7 @@ export function readParameters(filters) {
   return filters.has('contains') ? [...pairs, ['case', 'ignore']] : pairs
 }
 
-/** Return the command that prints the same lines as the download. */
+/** Return the command that prints the same lines as the NDJSON download. */
 export function formatCommand(filters, url) {
   const words = [...filters].flatMap(([name, value]) => [`--${name}`, value])
   if (filters.has('contains')) words.push('--ignore-case')

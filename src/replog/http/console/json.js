@@ -43,6 +43,12 @@ export function jsonTokens(message) {
   return tokens
 }
 
+/** Return valid JSON with "M\u00fcller" written as "Müller", and otherwise unchanged. */
+export const withoutNeedlessEscapes = json =>
+  json.replace(TOKEN_PATTERN, (source, string, colon = '') =>
+    string ? JSON.stringify(JSON.parse(string)) + colon : source,
+  )
+
 export const isValue = token => token.kind === 'string' || token.kind === 'literal'
 
 /** Return the values at or below `path`, separated by commas. */

@@ -1,24 +1,25 @@
-// Runs the search of the Entries view, reports its progress, and downloads its matches.
+// Runs the search of the Entries view, and reports its progress and its result.
 
 import {
   announce,
   copyText,
-  createElement,
   find,
   formatCount,
   formatEntries,
   ownNode,
+  replaceLinks,
   setText,
 } from './cluster.js'
 import { absoluteLink, linkTo, readAddress } from './address.js'
+import { createCsvFormat } from './csv.js'
+import { clearDownloadStatus, NDJSON_FORMAT, toggleDownload } from './download.js'
 import { hideEntry, showEntry } from './entry.js'
 import { formatCommand } from './filters.js'
+import { createHints } from './hints.js'
 import { LogChangedError, Scan } from './scan.js'
 import { deselect, drawTable, revealRow } from './table.js'
 
 const TABLE_PAGE_SIZE = 100
-const DOWNLOAD_PAGE_SIZE = 1000
-const DOWNLOAD_URL_TTL_MS = 60_000
 
 /**
  * The current search, or null.
@@ -27,7 +28,6 @@ const DOWNLOAD_URL_TTL_MS = 60_000
  * state: "running", "paused" (a page is full, or the scan is complete), "cancelled" or "failed".
  */
 let search = null
-let downloadController = null
 
 /** Stop and forget the search, and show `error` instead. */
 export function clearResults(error = '') {
@@ -35,8 +35,7 @@ export function clearResults(error = '') {
   search = null
   find('#results').hidden = true
   setText(find('#filter-error'), error)
-  // A download continues in the background, so its failure stays until the next download.
-  if (!downloadController) find('#download-status:not(.error)')?.replaceChildren()
+  clearDownloadStatus()
 }
 
 /** Show the matches of `filters` and the selected entry. An unchanged search is not repeated. */
@@ -75,24 +74,28 @@ async function fetchPage(current) {
   }
   if (search !== current) return
   drawResults()
-  announce(`${describeSearch()} ${describeGaps(scan)}`)
+  announce(`${describeSearch()} ${scan.describeGaps()} ${find('#hints').innerText}`)
 }
 
 function drawResults() {
-  const { scan, state, entries } = search
+  const { scan, state, entries, error, filters } = search
   drawTable(entries, readAddress())
   setText(find('#status'), describeSearch())
-  setText(find('#range-note'), describeGaps(scan))
+  setText(find('#range-note'), scan.describeGaps())
   find('#status').classList.toggle('error', state === 'failed')
   Object.assign(find('#results progress'), {
     hidden: state !== 'running',
-    value: percentSearched(scan),
+    value: scan.percentSearched,
   })
   find('#cancel').hidden = state === 'paused'
   setText(find('#cancel'), { running: 'Cancel', failed: 'Retry' }[state] ?? 'Continue')
   find('#older').hidden = scan.isComplete || !entries.length
   find('#older').ariaDisabled = state === 'running'
-  find('#empty').hidden = !scan.isComplete || entries.length > 0 || !String(search.filters)
+  const isEmpty = scan.isComplete && !entries.length && String(filters) !== ''
+  // A token that is limited to some topics is refused if the topic is not read as a topic.
+  const isRefused = state === 'failed' && error.status === 403
+  find('#empty').hidden = !isEmpty
+  replaceLinks(find('#hints'), isEmpty || isRefused ? createHints(filters, isRefused) : [])
   drawRefresh()
 }
 
@@ -101,8 +104,6 @@ export function drawRefresh() {
   const hasEnded = Date.parse(search?.filters.get('until')) < Date.now()
   find('#refresh').hidden = hasEnded || !(ownNode()?.committed_id > search?.scan.lastId)
 }
-
-const percentSearched = scan => Math.floor((100 * scan.searchedCount) / (scan.totalCount || 1))
 
 function describeSearch() {
   const { scan, state, entries, error, filters } = search
@@ -116,67 +117,6 @@ function describeSearch() {
   if (!String(filters)) return scan.isComplete ? `This node has ${total}.` : `These are ${part}.`
   if (!scan.isComplete) return `${found} in ${part}.`
   return `${entries.length || scan.isStale ? found : 'No matches'} in ${total}.`
-}
-
-/** Describe the parts of the requested range that the node could not search. */
-function describeGaps({ startsAtTrim, firstId, isStale, lastId }) {
-  const notes = []
-  if (startsAtTrim)
-    notes.push(`This node no longer has the entries before ${formatCount(firstId)}.`)
-  if (isStale)
-    notes.push(
-      `This node may lack entries after ${formatCount(lastId)}, so the result may be incomplete.`,
-    )
-  return notes.join(' ')
-}
-
-/** Save all matches, oldest first. No file is saved unless the whole range was read. */
-async function download(filters) {
-  const status = find('#download-status')
-  const scan = new Scan(filters, DOWNLOAD_PAGE_SIZE)
-  const { signal } = (downloadController = new AbortController())
-  const parts = [] // blobs, which a browser can move to disk
-  let count = 0
-  status.className = ''
-  setText(find('#download'), 'Cancel download')
-  try {
-    while (!scan.isComplete) {
-      setText(status, `Downloading: ${formatEntries(count)}, ${percentSearched(scan)}% searched …`)
-      const entries = (await scan.step(signal)).reverse()
-      parts.unshift(await createBlob([entries.map(entry => `${JSON.stringify(entry)}\n`).join('')]))
-      count += entries.length
-    }
-    const name = `replog-${scan.firstId}-${scan.lastId}${scan.isStale ? '-incomplete' : ''}.ndjson`
-    saveFile(name, await createBlob(parts))
-    setText(status, `Downloaded ${formatEntries(count)} as ${name}. ${describeGaps(scan)}`)
-  } catch (error) {
-    status.className = signal.aborted ? '' : 'error'
-    setText(
-      status,
-      signal.aborted
-        ? 'The download was cancelled, and no file was saved.'
-        : `The download failed, and no file was saved. ${error.message}`,
-    )
-  }
-  downloadController = null
-  setText(find('#download'), 'Download')
-  announce(status.textContent)
-}
-
-async function createBlob(parts) {
-  const blob = new Blob(parts, { type: 'application/x-ndjson' })
-  try {
-    await blob.slice(-1).text() // A blob that exceeds the browser's quota fails only when it is read.
-  } catch {
-    throw new Error('It is too large for this browser. Use the command below the table.')
-  }
-  return blob
-}
-
-function saveFile(name, blob) {
-  const href = URL.createObjectURL(blob)
-  createElement('a', { href, download: name }).click()
-  setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_URL_TTL_MS)
 }
 
 /** Search from the start, and reload the selected entry, whose id a restored log may have reused. */
@@ -194,8 +134,9 @@ find('#cancel').onclick = () => {
   else fetchPage(search)
 }
 find('#older').onclick = () => search.state !== 'running' && fetchPage(search)
-find('#download').onclick = () =>
-  downloadController ? downloadController.abort() : download(search.filters)
+find('#download').onclick = ({ target }) => toggleDownload(target, search.filters, NDJSON_FORMAT)
+find('#download-csv').onclick = ({ target }) =>
+  toggleDownload(target, search.filters, createCsvFormat(readAddress().columns))
 find('#copy-link').onclick = ({ target }) => copyText(target, absoluteLink(linkTo({})))
 find('#command button').onclick = ({ target }) =>
   copyText(target, find('#command code').textContent)

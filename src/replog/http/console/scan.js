@@ -2,7 +2,7 @@
 //
 // Each response is a JSON array, which cannot be mistaken for complete if it is cut off.
 
-import { cluster, readJson, RESPONSE_BYTES_MAX, sleep } from './cluster.js'
+import { cluster, formatCount, readJson, RESPONSE_BYTES_MAX, sleep } from './cluster.js'
 import { readParameters } from './filters.js'
 
 // A step cannot be told where the range begins, so a long one would delay the first rows of a short
@@ -42,6 +42,21 @@ export class Scan {
   }
   get searchedCount() {
     return this.lastId - this.nextId || 0
+  }
+  get percentSearched() {
+    return Math.floor((100 * this.searchedCount) / (this.totalCount || 1))
+  }
+
+  /** Describe the parts of the requested range that the node could not search. */
+  describeGaps() {
+    const notes = []
+    if (this.startsAtTrim)
+      notes.push(`This node no longer has the entries before ${formatCount(this.firstId)}.`)
+    if (this.isStale)
+      notes.push(
+        `This node may lack entries after ${formatCount(this.lastId)}, so the result may be incomplete.`,
+      )
+    return notes.join(' ')
   }
 
   /** Return the next matches, newest first, or none. A step that throws can be repeated. */

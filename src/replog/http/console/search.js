@@ -132,6 +132,10 @@ find('#search').onsubmit = form.onsubmit = async event => {
   if (event.target !== form) searchField.focus() // It lost the focus if it moved to this view.
 }
 
+find('#show-filters').onclick = ({ target }) => {
+  target.ariaExpanded = target.ariaExpanded !== 'true'
+}
+
 searchField.oninput = () => {
   try {
     drawFields(parseTerms(searchField.value))

@@ -13,9 +13,19 @@ const SUMMARIZED_CHARS_MAX = 20_000 // Parsing a page of longer messages would b
 const body = find('#log tbody')
 let drawn = {}
 
+export const columnLabels = columns => [
+  'Id',
+  `Time (${zoneName()})`,
+  'Author',
+  'Topic',
+  ...columns,
+  'Message',
+]
+export const formatRowTime = time => formatTime(time).slice(0, -4)
+
 /** Draw `entries`. If it is the same array as last time, only its new entries are added. */
 export function drawTable(entries, { columns, id }) {
-  const labels = ['Id', `Time (${zoneName()})`, 'Author', 'Topic', ...columns, 'Message']
+  const labels = columnLabels(columns)
   if (drawn.entries !== entries || drawn.labels !== labels.join()) {
     if (drawn.entries !== entries) find('#log').scrollTop = 0
     drawn = { entries, labels: labels.join() }
@@ -47,7 +57,7 @@ function createRow({ id, time, by = '', topic = '', message }, columns) {
     'tr',
     { className: 'row', entryId: id },
     createElement('td', {}, createElement('a', { href: linkTo({ id }) }, formatCount(id))),
-    cell('', formatTime(time).slice(0, -4)),
+    cell('', formatRowTime(time)),
     cell('', by),
     cell('', topic),
     ...columns.map(path => cell('field', fieldText(tokens ?? [], path))),

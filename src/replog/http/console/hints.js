@@ -1,0 +1,90 @@
+// Explains a search that found nothing, and suggests another.
+//
+// The hints depend only on the filters, because testing a guess could scan the whole log again.
+// `replog get` has the same rules in `search_hints.py`. A hint has a `reason`, and may have a
+// `replacement` for its filter.
+
+import { createElement, escapeControls } from './cluster.js'
+import { linkTo } from './address.js'
+import { createFilters, FILTER_NAMES, filterName, formatTerms } from './filters.js'
+
+const WILDCARD_PATTERN = /\.?\*|%/
+const QUOTED_PATTERN = /^['"‘“](.+)['"’”]$/
+
+const longest = texts => texts.reduce((best, text) => (text.length > best.length ? text : best))
+const hasCase = text => text.toLowerCase() !== text.toUpperCase()
+const splitCondition = text => /^([^=]*)=(.*)/s.exec(text).slice(1)
+
+/**
+ * Return paragraphs that name the evident mistakes or, if there are none, the filters that may be
+ * too strict. The latter cannot be why a search `isRefused`.
+ */
+export function createHints(filters, isRefused) {
+  const pairs = [...filters]
+  let hints = pairs.map(findMistake)
+  if (!hints.some(Boolean) && !isRefused) hints = pairs.map(findStrictness)
+  const reasons = new Set(hints.filter(Boolean).map(({ reason }) => escapeControls(reason)))
+  const paragraphs = [...reasons].map(reason => createElement('p', {}, reason))
+  if (!hints.some(hint => hint?.replacement)) return paragraphs
+  try {
+    const meant = createFilters(pairs.map((pair, index) => hints[index]?.replacement ?? pair))
+    const href = linkTo({ filters: meant, id: null })
+    const link = createElement('a', { href }, escapeControls(formatTerms(meant)))
+    return [...paragraphs, createElement('p', {}, 'Try ', link)]
+  } catch {
+    return paragraphs // The replacements are not a valid search, as when two of them are phrases.
+  }
+}
+
+function findMistake([name, value]) {
+  const [, word, operator, operand] = /^(?!\d)([\p{L}\w.@-]+)([:=])=*(\S.*)$/u.exec(value) ?? []
+  if (word && (name === 'where' || name === 'contains')) {
+    const meant = filterName(word)
+    const subject = name === 'where' ? `a JSON field named “${word}”` : 'text'
+    if (FILTER_NAMES.includes(meant))
+      return {
+        reason: `“${value}” was read as ${subject}. The filter is written “${meant}:”.`,
+        replacement: [meant, operand.replace(QUOTED_PATTERN, '$1')],
+      }
+    if (name === 'contains' && !operand.startsWith('//'))
+      return {
+        reason: `“${value}” was read as text, but “${word}${operator}” may be a JSON field.`,
+        replacement: ['where', `${word}=${operand}`],
+      }
+  }
+  const [path, text] = name === 'where' ? splitCondition(value) : ['', value]
+  if (name !== 'topic' && WILDCARD_PATTERN.test(text)) {
+    const part = longest(text.split(WILDCARD_PATTERN)) || path.split('.').at(-1)
+    return {
+      reason: `Only a topic can have a wildcard. In “${value}”, * and % match only themselves.`,
+      replacement: part && name !== 'by' ? ['contains', part] : null,
+    }
+  }
+  const quoted = QUOTED_PATTERN.exec(value)
+  return (
+    quoted && { reason: `The quotes in ${value} were included.`, replacement: [name, quoted[1]] }
+  )
+}
+
+function findStrictness([name, value]) {
+  const words = value.trim().split(/\s+/)
+  if (name === 'contains' && words.length > 1)
+    return {
+      reason: 'The words must occur as one phrase, in this order.',
+      replacement: [name, longest(words)],
+    }
+  if (name === 'contains') return { reason: 'Text is found in messages, not in authors or topics.' }
+  if (name === 'where') {
+    const [, text] = splitCondition(value)
+    return {
+      reason: 'A field needs its whole path and its whole value, in the same letter case.',
+      replacement: hasCase(text) ? ['contains', text] : null,
+    }
+  }
+  const reason = {
+    by: 'An author is the name of the token that appended the entry, in the same letter case.',
+    topic: 'A topic needs its whole name, or a prefix followed by *, in the same letter case.',
+  }[name]
+  const lowercase = value.toLowerCase()
+  return reason && { reason, replacement: lowercase === value ? null : [name, lowercase] }
+}

@@ -1,0 +1,47 @@
+"""Searches that find nothing, for which the console and `replog get` must give the same hints."""
+
+from typing import NamedTuple
+from urllib.parse import parse_qsl
+
+
+class EmptySearch(NamedTuple):
+    """`typed` and `suggested` are query strings, and `cause` is a part of the explanation."""
+
+    typed: str
+    cause: str
+    suggested: str = ""
+
+    @property
+    def typed_filters(self):
+        return parse_qsl(self.typed)
+
+    @property
+    def suggested_filters(self):
+        return parse_qsl(self.suggested)
+
+
+EMPTY_SEARCHES = [
+    EmptySearch("where=by=billing", "JSON field", "by=billing"),
+    EmptySearch("where=Author=='billing'", "JSON field", "by=billing"),
+    EmptySearch("where=topic=order-*", "JSON field", "topic=order-*"),
+    EmptySearch("where=message=paid", "JSON field", "contains=paid"),
+    EmptySearch("where=where=user.id=42", "JSON field", "where=user.id=42"),
+    EmptySearch("where=by=a&where=topic=b&where=n=1", "JSON field", "by=a&topic=b&where=n=1"),
+    EmptySearch("by=shop&where=by=billing", "JSON field"),
+    EmptySearch("contains=by:billing", "text", "by=billing"),
+    EmptySearch("contains=user.id=42", "JSON field", "where=user.id=42"),
+    EmptySearch("where=action=invoice.*", "wildcard", "contains=invoice"),
+    EmptySearch("where=action=%25refund%25", "wildcard", "contains=refund"),
+    EmptySearch("where=user.email=*", "wildcard", "contains=email"),
+    EmptySearch("contains=card&where=action=invoice.*", "wildcard"),
+    EmptySearch("contains=refund*", "wildcard", "contains=refund"),
+    EmptySearch("contains=*", "wildcard"),
+    EmptySearch("by=bill*", "wildcard"),
+    EmptySearch("contains='card declined'", "quotes", "contains=card declined"),
+    EmptySearch("contains=12:30 paid", "phrase", "contains=12:30"),
+    EmptySearch("contains=declined card", "phrase", "contains=declined"),
+    EmptySearch("by=shop&where=action=Refund", "letter case", "by=shop&contains=Refund"),
+    EmptySearch("where=id=4242", "whole path"),
+    EmptySearch("by=Billing", "letter case", "by=billing"),
+    EmptySearch("topic=Order-17", "letter case", "topic=order-17"),
+]
