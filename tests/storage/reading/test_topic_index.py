@@ -5,7 +5,7 @@ import sqlite3
 import subprocess
 import sys
 import tracemalloc
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from random import Random
 
@@ -166,7 +166,6 @@ def test_index_agrees_with_the_trailers_after_every_change(
     monkeypatch.setattr(module, "INDEX_STEP_BYTES", random.choice((1, 500, 4000)))
     monkeypatch.setattr(module, "UNFLUSHED_TOPICS_MAX", random.choice((1, 3, 10**5)))
     monkeypatch.setattr(module, "FLUSH_BEFORE_LISTING_THRESHOLD", random.choice((0, 1000)))
-    monkeypatch.setattr(module, "LARGEST_TOPICS_MAX", 2)
     monkeypatch.setattr(module, "PREFIX_CACHE_IDS_MIN", (0, 256)[seed % 2])
     monkeypatch.setattr(module, "CACHED_PREFIXES_MAX", (16, 2)[seed % 3 == 0])
     monkeypatch.setattr(topic_table, "RANGE_ROWS", (1, 2, 32)[seed % 3])
@@ -511,42 +510,117 @@ def test_missing_or_corrupt_index_file_is_rebuilt(topical, harm):
     topical.check()
 
 
-def check_despite_damage(topical):
-    """Check what conditions and reads of one topic get, allowing the index to be rebuilt once."""
+def every_query(topical):
+    """Yield each kind of query as the name of a method, its arguments and the right answer."""
+    first, last = topical.log.first_id, topical.log.head.last_id
+    truth = {name: [one for one in ids if one >= first] for name, ids in topical.truth.items()}
+    listed = [Topic(name, len(ids), ids[-1]) for name, ids in sorted(truth.items()) if ids]
+    prefixes = sorted({name[:length] for name in truth for length in (1, 2)} | {"never"})
+    for name in ("never used", *truth):
+        yield "last_ids_of_topics", ([name], last), {}, [max(truth.get(name, ()), default=0)]
+    by_prefix = {
+        f"{prefix}*": sorted(
+            one for name in truth if name.startswith(prefix) for one in truth[name]
+        )
+        for prefix in prefixes
+    }
+    for topic, ids in (truth | by_prefix).items():
+        yield "ids", (topic, first, last), {"count": 10**6}, ids
+        yield "first_id_of_last_n_matches", (topic, 5, last), {}, min(ids[-5:], default=0)
+    for at, after in [*enumerate(["", *(one.topic for one in listed)])][::4]:
+        yield "list_topics", ("", last), {"after": after, "count": 4}, listed[at : at + 4]
+    for prefix in ("", *prefixes):
+        matching = [one for one in listed if one.topic.startswith(prefix)]
+        yield "list_topics", (prefix, last), {"after": "", "count": 1000}, matching
+        ranked = sorted(matching, key=lambda one: (-one.count, one.topic))
+        yield "largest_topics", (prefix, last), {"count": 3}, ranked[:3]
 
-    def answers():
+
+def check_despite_damage(topical, random=None):
+    """Check every kind of query, allowing one rebuild. Return whether the index was rebuilt.
+
+    A query that finds the damage protects all later ones, so `random` shuffles them.
+    """
+    queries, is_rebuilt = [*every_query(topical)], False
+    if random:
+        random.shuffle(queries)
+
+    def ask(method, arguments, options):
         topical.catch_up()
-        index, last = topical.log.topics, topical.log.head.last_id
-        return {
-            name: (index.last_ids_of_topics([name], last)[0], index.ids(name, 1, last, count=10**6))
-            for name in ("never used", *topical.truth)
-        }
+        return getattr(topical.log.topics, method)(*arguments, **options)
 
-    try:
-        found = answers()
-    except IndexDamagedError:
-        found = answers()
-    for name, answer in found.items():
-        ids = [one for one in topical.truth.get(name, ()) if one >= topical.log.first_id]
-        assert answer == (max(ids, default=0), ids), name
+    for *query, expected in queries:
+        try:
+            answer = ask(*query)
+        except IndexDamagedError:
+            assert not is_rebuilt
+            is_rebuilt, answer = True, ask(*query)
+        assert answer == expected, query
+    return is_rebuilt
 
 
-def test_flipped_bit_in_the_index_file_changes_no_answer(make_topical, tmp_path, monkeypatch):
+def put_long_names(topical, random, batches):
+    """Append topics whose long names give the tables interior pages."""
+    for _ in range(batches):
+        topical.put(*(f"{random.randrange(30):02}".ljust(200, "0") for _ in range(6)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_flipped_bit_in_the_index_file_changes_no_answer(make_topical, tmp_path, monkeypatch, seed):
     monkeypatch.setattr(topic_table, "RANGE_ROWS", 4)
-    topical, random = make_topical(tmp_path), Random(1)
-    for _ in range(12):  # Long names give the tables interior pages.
-        topical.put(*(f"{random.randrange(30):0200}" for _ in range(3)))
+    topical, random = make_topical(tmp_path, segment_bytes_max=5000), Random(seed)
+    put_long_names(topical, random, 12)
     topical.catch_up()
     topical.log.close()
     intact = topical.path.read_bytes()
+    topical.open()
+    put_long_names(topical, random, 4 * (seed % 2))  # These are written to the damaged file.
+    if seed >= 2:
+        topical.trim()
+    topical.log.close()
     offsets = [at for at, byte in enumerate(intact) if byte not in b"\x000"]
-    for offset in random.sample(offsets, 25):
+    rebuilds = 0
+    for offset in random.sample(offsets, 15):
         damaged = bytearray(intact)
         damaged[offset] ^= 1 << random.randrange(8)
         topical.path.write_bytes(damaged)
         topical.open()
-        check_despite_damage(topical)
+        rebuilds += check_despite_damage(topical, random)
         topical.log.close()
+    assert rebuilds
+
+
+@pytest.mark.parametrize("wal_has", slow_except(["a trim", "new pieces"], "a trim"))
+def test_outdated_copy_under_a_newer_wal_changes_no_answer(make_topical, tmp_path, wal_has):
+    topical, random = make_topical(tmp_path, segment_bytes_max=5000), Random(1)
+    wal_path, copies = Path(f"{topical.path}-wal"), []
+
+    def append_and_index():
+        for _ in range(2):
+            topical.put(*(f"{random.randrange(9)}" for _ in range(100)))
+        topical.catch_up()
+        topical.catch_up()  # Writes the sealed piece to the file.
+
+    for _ in range(8):
+        append_and_index()
+        topical.reopen()  # This moves the pages of the WAL into the file.
+        copies.append(topical.path.read_bytes())
+    if wal_has == "a trim":
+        topical.log.trim(topical.log._segment_set.segments[1].start.head)
+        topical.catch_up()
+        assert topical.log.topics.delete_trimmed()
+    else:
+        append_and_index()
+    wal = wal_path.read_bytes()
+    rebuilds = 0
+    for outdated in copies:
+        topical.log.close()
+        topical.path.write_bytes(outdated)
+        wal_path.write_bytes(wal)
+        topical.open()
+        rebuilds += check_despite_damage(topical, random)
+    assert rebuilds
 
 
 @pytest.mark.slow
@@ -561,6 +635,12 @@ def test_flipped_bit_in_the_index_file_changes_no_answer(make_topical, tmp_path,
         "DELETE FROM topics WHERE name IN ('quiet', 'stock')",
         "DELETE FROM topics; DELETE FROM piece_ids",
         "DELETE FROM piece_ids WHERE topic = 'quiet'",
+        "DELETE FROM piece_ids WHERE first = 1",
+        "DELETE FROM piece_ids WHERE topic = (SELECT min(topic) FROM piece_ids)",
+        "DELETE FROM piece_ids WHERE topic = (SELECT max(topic) FROM piece_ids)",
+        "UPDATE piece_ids SET topic = 'qviet' WHERE topic = 'quiet'",
+        "DELETE FROM piece_starts WHERE first = 1",
+        "UPDATE piece_starts SET topic = CAST('stock' AS BLOB)",
         "UPDATE piece_ids SET before = 0",
         "UPDATE piece_ids SET entries = substr(entries, 9)",
         "UPDATE coverage SET last_id = last_id + 1",
@@ -583,6 +663,33 @@ def test_changed_or_missing_rows_change_no_answer(topical, monkeypatch, sql, the
         topical.fill(Random(2), 6)
         topical.trim()
     check_despite_damage(topical)
+
+
+@pytest.mark.parametrize("table", ["topics WHERE name", "piece_ids WHERE topic"])
+def test_no_query_relies_on_another_to_notice_a_missing_row(topical, table):
+    for _ in range(4):
+        topical.put("quiet", "quiet", "quiet")
+        topical.fill(Random(1), 4)
+    topical.catch_up()
+    topical.trim()
+    topical.catch_up()
+    with closing(sqlite3.connect(":memory:")) as intact:
+        topical.log.topics._database.backup(intact)
+        about_quiet = [
+            query
+            for query in every_query(topical)
+            if query[1][0] in (["quiet"], "quiet", "q*", "q")
+        ]
+        for method, arguments, options, expected in about_quiet:
+            topical.log.close()
+            with closing(sqlite3.connect(topical.path)) as database:
+                intact.backup(database)
+                topical.open()
+                topical.catch_up()
+                database.executescript(f"DELETE FROM {table} = 'quiet'")
+            with suppress(IndexDamagedError):
+                assert getattr(topical.log.topics, method)(*arguments, **options) == expected
+    assert len({query[0] for query in about_quiet}) == 5
 
 
 def test_outdated_index_file_catches_up(topical):

@@ -7,6 +7,7 @@ json_search       matches text and fields in a JSON message, however it is escap
 substring         a fast test for bytes that a buffer rarely contains
 topic_index       the SQLite index of topics
 topic_table       that index's table of topics, with checksums
+piece_table       that index's entry ids, with checksums
 idempotency_keys  the keys stored in batch trailers
 consumers         stored consumer offsets
 origins           the logs that a restored log came from

@@ -2,8 +2,12 @@
 
 The index covers committed entries and is divided into pieces, each of which covers one segment or
 part of one. Older pieces are in the SQLite file `topics.db`, and the newest is in memory. If the
-file is missing, corrupt or from another log, it is rebuilt. Every row is covered by a checksum, and
-readers also check each result against the entry's trailer.
+file is missing, corrupt or from another log, it is rebuilt.
+
+Safety: SQLite detects neither corruption nor pages from an outdated copy, and a checksum in each
+row would not reveal a row that a query missed. So queries read the file only through `TopicTable`
+and `PieceTable`, which prove each result complete, starting from the checksums in the table
+`coverage`. Readers also check each result against the entry's trailer.
 
 A topic filter is the name of a topic, or a prefix followed by `*`. No name contains a `*`.
 
@@ -19,6 +23,7 @@ import sys
 from array import array
 from binascii import unhexlify
 from bisect import bisect_left, bisect_right, insort
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from itertools import chain, islice, starmap
@@ -27,7 +32,6 @@ from shutil import disk_usage
 from threading import Lock
 from time import monotonic, sleep
 from typing import Annotated, Final, NamedTuple, TypeVar, cast
-from zlib import crc32
 
 import msgspec
 from msgspec import Meta, structs
@@ -48,6 +52,7 @@ from replog.storage.reading.lookup import (
     parse_errors_as_damage,
     retry_if_replaced,
 )
+from replog.storage.reading.piece_table import ID_TYPECODE, PieceRow, PieceTable, checksum_of
 from replog.storage.reading.topic_table import ROWS_PER_STATEMENT, TopicRow, TopicTable, insert_rows
 from replog.storage.segment_index import INDEX_SPACING_BYTES
 from replog.storage.segment_set import SegmentSet
@@ -74,9 +79,6 @@ WRITE_RETRY_INTERVAL_S: Final = 30.0
 UNWRITTEN_ENTRIES_MAX: Final = 500_000
 """How far it may grow then, which is more than a segment of the default size holds."""
 
-LARGEST_TOPICS_MAX: Final = 1000
-"""How many of the largest topics are tracked, so that listing them does not scan all topics."""
-
 MATCH_ALL_FILTER: Final = "*"
 """The topic filter that matches all entries, including those without a topic."""
 
@@ -87,18 +89,19 @@ CACHED_PREFIXES_MAX: Final = 16
 
 _SCHEMA: Final = """\
 CREATE TABLE coverage (log_id TEXT, first_id INTEGER, last_id INTEGER, hash BLOB,
-    topics_checksum INTEGER, checksum INTEGER);
+    topics_checksum INTEGER, pieces_checksum INTEGER, checksum INTEGER);
 CREATE TABLE topics (name TEXT PRIMARY KEY, count INTEGER, last_id INTEGER, piece INTEGER)
     WITHOUT ROWID;
-CREATE TABLE piece_ids (first INTEGER, topic TEXT, before INTEGER, before_checksum INTEGER,
+CREATE TABLE piece_ids (first INTEGER, topic TEXT, before INTEGER, checksum INTEGER,
     entries_checksum INTEGER, entries BLOB, PRIMARY KEY (first, topic)) WITHOUT ROWID;
+CREATE TABLE piece_starts (first INTEGER PRIMARY KEY, seed INTEGER, topic BLOB);
 """
 """The SQLite schema of the topic index. A file with any other schema is rebuilt.
 
 The table `coverage` records which part of the log is indexed. A row of `piece_ids` has one topic's
 ids in the piece that starts at id `first`, and `before` links to that topic's previous piece. With
-this key, rows are always inserted at the end of the table, however many topics there are. The link
-has its own checksum, so that following it does not read the ids. A topic's `count` includes its
+this key, rows are always inserted at the end of the table, however many topics there are. The ids
+have their own checksum, so that following a link does not read them. A topic's `count` includes its
 trimmed entries until their rows are deleted.
 
 No table may be named `pieces`. After a downgrade, the previous release would take such a file for
@@ -257,8 +260,9 @@ class TopicIndex:
         self._lock = Lock()
         self._database: sqlite3.Connection | None = None
         self._topic_table: TopicTable
+        self._piece_table: PieceTable
         self._stored_head: Head | None
-        """The last batch that the file covers, if any. Both are set with `_database`."""
+        """The last batch that the file covers, if any. All three are set with `_database`."""
         self._checked_segment_id = NO_ENTRY
         """The first id of the segment that `detect_topics` last checked."""
         self._log_first_id = self._first_id = self._next_id = NO_ENTRY
@@ -281,8 +285,8 @@ class TopicIndex:
         The key (filter, piece) holds the matching ids in that piece of the index. The key (filter,
         -n) holds the pieces that have matches among the last n stored ids.
         """
-        self._largest_stored: list[Topic] | None = None
-        """The `LARGEST_TOPICS_MAX` largest topics in the file; None until first requested."""
+        self._largest_stored: dict[tuple[str, int], dict[str, TopicRow | None]] = {}
+        """The rows that the last call of `largest_topics` read. It is cleared with `_cache`."""
         self._is_closed = self._is_log_truncated = False
         self.is_enabled = os.path.exists(self._path)
 
@@ -354,10 +358,10 @@ class TopicIndex:
         Raises: IndexBehindError, StorageError.
         """
 
-        def query(database: sqlite3.Connection) -> list[EntryId]:
+        def query(_: sqlite3.Connection) -> list[EntryId]:
             matches: list[EntryId] = []
-            for piece in self._index_pieces_between(database, topic, first, last):
-                ids = self._ids_in_piece(database, topic, piece)
+            for piece in self._index_pieces_between(topic, first, last):
+                ids = self._ids_in_piece(topic, piece)
                 start = bisect_left(ids, first)
                 matches += ids[start : min(bisect_right(ids, last), start + count - len(matches))]
                 if len(matches) == count:
@@ -373,10 +377,10 @@ class TopicIndex:
         """
         assert count > 0, count
 
-        def query(database: sqlite3.Connection) -> EntryId:
+        def query(_: sqlite3.Connection) -> EntryId:
             first, remaining = NO_ENTRY, count
-            for piece in self._index_pieces_backwards(database, topic, last):
-                ids = self._ids_in_piece(database, topic, piece)
+            for piece in self._index_pieces_backwards(topic, last):
+                ids = self._ids_in_piece(topic, piece)
                 stop = bisect_right(ids, last)
                 if stop >= remaining:
                     return ids[stop - remaining]
@@ -391,15 +395,12 @@ class TopicIndex:
         The result covers at least the entries up to `last`. Raises the same errors as `ids`.
         """
 
-        def query(database: sqlite3.Connection) -> list[Topic]:
-            sql = (
-                "SELECT name FROM topics WHERE name >= ? AND name != ? AND last_id >= ? "
-                "AND name <= CAST(? AS TEXT) ORDER BY name LIMIT ?"
-            )
-            bounds = max(after, prefix), after, self._first_id, _name_range(f"{prefix}*")[1]
-            matches = {name for (name,) in database.execute(sql, (*bounds, count))}
-            matches.update(self._memory_piece.names(prefix, after=after, count=count))
-            return [self._topic(database, name) for name in sorted(matches)[:count]]
+        def query(_: sqlite3.Connection) -> list[Topic]:
+            rows = self._topic_table.by_name(prefix, after=after, first_id=self._first_id)
+            stored = {row.name: row for row in islice(rows, count)}
+            names = sorted({*stored, *self._memory_piece.names(prefix, after=after, count=count)})
+            trimmed = self._trimmed_counts([*stored])
+            return [self._topic(name, stored.get(name), trimmed[name]) for name in names[:count]]
 
         return self._run_locked(query, last)
 
@@ -416,18 +417,19 @@ class TopicIndex:
                 self._delete_trimmed_rows(database)
             if len(self._memory_piece.by_name) > FLUSH_BEFORE_LISTING_THRESHOLD:
                 self._flush_memory_piece(database)
-            if prefix or count > LARGEST_TOPICS_MAX:
-                stored = _stored_largest_topics(database, prefix, count)
-            else:
-                if self._largest_stored is None:
-                    self._largest_stored = _stored_largest_topics(
-                        database, prefix, LARGEST_TOPICS_MAX
-                    )
-                stored = self._largest_stored[:count]
-            # Only the topics with unflushed entries have grown since `stored` was read, so no other
+            stored = self._largest_stored.get((prefix, count))
+            if stored is None:
+                stored = {
+                    row.name: row for row in islice(self._topic_table.by_count(prefix), count)
+                }
+            # Only the topics with unflushed entries are larger than the file says, so no other
             # topic can be among the largest.
-            matches = {*(topic.topic for topic in stored), *self._memory_piece.names(prefix)}
-            return _largest_topics((self._topic(database, name) for name in matches), count)
+            for name in self._memory_piece.names(prefix):
+                if name not in stored:
+                    stored[name] = self._topic_table.get(name)
+            self._largest_stored = {(prefix, count): stored}
+            topics = starmap(self._topic, stored.items())
+            return sorted(topics, key=lambda topic: (-topic.count, topic.topic))[:count]
 
         return self._run_locked(query, last)
 
@@ -448,9 +450,7 @@ class TopicIndex:
 
     # --- lookups by topic filter ----------------------------------------------------------
 
-    def _index_pieces_between(
-        self, database: sqlite3.Connection, topic: str, first: EntryId, last: EntryId
-    ) -> Iterator[EntryId]:
+    def _index_pieces_between(self, topic: str, first: EntryId, last: EntryId) -> Iterator[EntryId]:
         """Yield the index pieces (id ranges) that may have matches from `first` to `last`.
 
         Each piece is identified by its first id, and the oldest comes first.
@@ -461,7 +461,7 @@ class TopicIndex:
             distance = 1 << (self._memory_piece_id - first).bit_length()
             stored = self._cache.get((topic, -distance))
             if stored is None:
-                pieces = self._stored_pieces(database, topic, self._memory_piece_id - distance)
+                pieces = self._stored_pieces(topic, self._memory_piece_id - distance)
                 stored = _id_array(pieces)[::-1]
                 self._cache.put((topic, -distance), stored)
             for index in range(max(0, bisect_right(stored, first) - 1), bisect_right(stored, last)):
@@ -469,50 +469,41 @@ class TopicIndex:
         if last >= self._memory_piece_id:
             yield self._memory_piece_id
 
-    def _index_pieces_backwards(
-        self, database: sqlite3.Connection, topic: str, last: EntryId
-    ) -> Iterator[EntryId]:
+    def _index_pieces_backwards(self, topic: str, last: EntryId) -> Iterator[EntryId]:
         """Yield the index pieces that may have matches up to `last`, newest first."""
         size = 1
         while last >= self._first_id:
             first = EntryId(last + 1 - size)
-            pieces = [*self._index_pieces_between(database, topic, first, last)]
+            pieces = [*self._index_pieces_between(topic, first, last)]
             yield from reversed(pieces)
             last, size = EntryId(min([first, *pieces]) - 1), 16 * size
 
-    def _stored_pieces(
-        self, database: sqlite3.Connection, topic: str, first: int
-    ) -> Iterator[EntryId]:
+    def _stored_pieces(self, topic: str, first: int) -> Iterator[EntryId]:
         """Yield the first id of each stored index piece that matches `topic`, newest first.
 
         The search stops at the first piece that starts at or before the id `first`.
         """
-        if filter_prefix(topic) is not None:
-            sql, names = f"{_MATCHING_ROWS_SQL} LIMIT 1", _name_range(topic)
-            for piece in _stored_pieces_before(database, sys.maxsize):
-                if piece >= self._first_id and database.execute(sql, (piece, *names)).fetchone():
+        table, prefix = self._piece_table, filter_prefix(topic)
+        if prefix is not None:
+            names = _name_range(prefix)
+            for piece in reversed(table.pieces):
+                if piece >= self._first_id and table.rows(piece, *names, count=1):
                     yield piece
                 if piece <= first:
                     break
             return
         topic_row = self._topic_table.get(topic)
         piece = NO_ENTRY if topic_row is None else topic_row.piece
-        sql = "SELECT before, before_checksum FROM piece_ids WHERE first = ? AND topic = ?"
         while piece >= self._first_id:  # Older pieces were trimmed.
-            link = database.execute(sql, (piece, topic)).fetchone()
-            if link is None or link[1] != _checksum(piece, topic, link[0]):
-                raise _bad_piece_error(topic, piece)
             yield piece
-            piece = link[0] if piece > first else NO_ENTRY
+            piece = table.row(piece, topic).before if piece > first else NO_ENTRY
 
-    def _ids_in_piece(
-        self, database: sqlite3.Connection, topic: str, piece: EntryId
-    ) -> Sequence[EntryId]:
+    def _ids_in_piece(self, topic: str, piece: EntryId) -> Sequence[EntryId]:
         if piece == self._memory_piece_id:
             return self._memory_piece.ids(topic)
         ids = self._cache.get((topic, piece))
         if ids is None:
-            ids = _stored_ids(database, topic, piece)
+            ids = _stored_ids(self._piece_table, topic, piece)
             self._cache.put((topic, piece), ids)
         return ids
 
@@ -590,8 +581,9 @@ class TopicIndex:
                 database = _connect(self._path, stack)
                 database.executescript(f"PRAGMA journal_mode = WAL; {_SCHEMA}")
                 end = Head(Epoch(0), EntryId(first_id - 1), GENESIS.hash)
-                position = _IndexedRange(segment_set.log_id, first_id, end, topics_checksum=0)
+                position = _IndexedRange(segment_set.log_id, first_id, end)
             self._topic_table = TopicTable(database, position.topics_checksum)
+            self._piece_table = PieceTable(database, position.pieces_checksum)
             self._stored_head = position.end if matches_log else None
             stack.pop_all()
         self._first_id, indexed_head = position.first_id, position.end
@@ -607,9 +599,10 @@ class TopicIndex:
                 self._remove()
                 return False
             self._first_id = max(self._first_id, self._log_first_id)
-            self._trimmed_pieces = [*_stored_pieces_before(database, self._first_id)]
-            self._largest_stored = None
+            pieces = self._piece_table.pieces
+            self._trimmed_pieces = pieces[: bisect_left(pieces, self._first_id)][::-1]
             self._cache.clear()
+            self._largest_stored.clear()
         self._flush_if_sealed(database)
         if self._next_id > last_id:
             return True
@@ -663,49 +656,40 @@ class TopicIndex:
         if self._retry_writes_at is not None:
             return
         first, indexed_head = self._memory_piece_id, self._indexed_head
-        rows = [
-            (name, self._memory_piece.by_name[name]) for name in sorted(self._memory_piece.by_name)
-        ]
+        topics = self._memory_piece.by_name
+        seed = checksum_of(first, indexed_head.hash, self._piece_table.checksum)
         with database:
-            for start in range(0, len(rows), ROWS_PER_STATEMENT):
-                self._write_rows(database, first, dict(rows[start : start + ROWS_PER_STATEMENT]))
+            self._piece_table.add(first, topics, self._add_to_topics(first, topics), seed=seed)
             self._write_indexed_range(database, indexed_head)
-        if self._largest_stored is not None:
-            sql = (
-                "SELECT name, count, last_id FROM piece_ids CROSS JOIN topics ON name = topic "
-                "WHERE first = ? ORDER BY count DESC, name LIMIT ?"
-            )
-            grown = starmap(Topic, database.execute(sql, (first, LARGEST_TOPICS_MAX)))
-            by_name = {topic.topic: topic for topic in (*self._largest_stored, *grown)}
-            self._largest_stored = _largest_topics(by_name.values(), LARGEST_TOPICS_MAX)
         self._memory_piece, self._memory_piece_id = (
             _UnflushedIndexPiece(),
             EntryId(indexed_head.last_id + 1),
         )
         self._cache.clear()
+        self._largest_stored.clear()
 
-    def _write_rows(self, database: sqlite3.Connection, piece: EntryId, topics: Topics) -> None:
-        """Store the ids of several topics in the piece that starts at id `piece`."""
-        old_rows = self._topic_table.take([*topics])
-        topic_rows, piece_rows = [], []
-        for name, ids in topics.items():
-            old = old_rows.get(name)
-            count, before = (0, NO_ENTRY) if old is None else (old.count, old.piece)
-            topic_rows.append(TopicRow(name, count + len(ids), ids[-1], piece))
-            entries = array(_ID_TYPECODE, ids).tobytes()
-            checksums = _checksum(piece, name, before), _checksum(piece, name, entries)
-            piece_rows.append((piece, name, before, *checksums, entries))
-        self._topic_table.put(topic_rows)
-        insert_rows(database, "piece_ids", piece_rows)
+    def _add_to_topics(self, piece: EntryId, topics: Topics) -> dict[str, EntryId]:
+        """Count a new piece in the table of topics, and return each topic's previous piece."""
+        names, befores = sorted(topics), dict[str, EntryId]()
+        for start in range(0, len(names), ROWS_PER_STATEMENT):
+            some_names = names[start : start + ROWS_PER_STATEMENT]
+            old_rows, rows = self._topic_table.take(some_names), []
+            for name in some_names:
+                ids, count = topics[name], 0
+                if old := old_rows.get(name):
+                    count, befores[name] = old.count, old.piece
+                rows.append(TopicRow(name, count + len(ids), ids[-1], piece))
+            self._topic_table.put(rows)
+        return befores
 
     def _write_indexed_range(self, database: sqlite3.Connection, end: Head) -> None:
-        log_id, checksum = self._segment_set.log_id, self._topic_table.checksum
+        checksums = self._topic_table.checksum, self._piece_table.checksum
         # The file is complete after its oldest trimmed piece. It is rebuilt if that piece's segment
-        # is restored, and an earlier release sees that it has a trim to finish.
+        # is restored.
         first_id = self._trimmed_pieces[-1] + 1 if self._trimmed_pieces else self._first_id
-        row = log_id, first_id, end.last_id, end.hash, checksum
+        row = self._segment_set.log_id, first_id, end.last_id, end.hash, *checksums
         database.execute("DELETE FROM coverage")
-        insert_rows(database, "coverage", [(*row, _checksum(*row))])
+        insert_rows(database, "coverage", [(*row, checksum_of(*row))])
         self._stored_head = end
 
     def _delete_trimmed_rows(self, database: sqlite3.Connection) -> bool:
@@ -714,9 +698,11 @@ class TopicIndex:
             return True
         with database:
             for _ in range(0, DELETED_ROWS_PER_STEP, ROWS_PER_STATEMENT):
-                counts = _take_entry_counts(database, self._trimmed_pieces[-1])
-                self._subtract_trimmed_entries(counts)
-                if len(counts) < ROWS_PER_STATEMENT:
+                piece = self._trimmed_pieces[-1]
+                self._subtract_trimmed_entries(
+                    piece, self._piece_table.take_oldest(ROWS_PER_STATEMENT)
+                )
+                if self._piece_table.pieces[:1] != [piece]:
                     self._trimmed_pieces.pop()
                     break
             self._write_indexed_range(database, self._stored_head)
@@ -724,34 +710,39 @@ class TopicIndex:
             self._topic_table.merge_empty_ranges()
         return not self._trimmed_pieces
 
-    def _subtract_trimmed_entries(self, counts: dict[str, int]) -> None:
+    def _subtract_trimmed_entries(self, piece: EntryId, trimmed: Sequence[PieceRow]) -> None:
         """Lower each topic's number of entries, and delete the topics that have none left."""
-        kept = []
-        for name, row in self._topic_table.take([*counts]).items():
-            if row.count > counts.get(name, 0):
-                kept.append(structs.replace(row, count=row.count - counts.get(name, 0)))
-            elif row.last_id >= self._first_id:
-                # The counts are not verified, and must not delete a topic that still has entries.
-                raise _bad_piece_error(name, row.piece)
+        counts = {row.name.decode(): row.count for row in trimmed}
+        rows, kept = self._topic_table.take([*counts]), []
+        for name, count in counts.items():
+            row = rows.get(name)
+            if row is None or (row.count > count) != (row.piece > piece):
+                raise sqlite3.DatabaseError(f"the tables disagree about the topic {name}")
+            if row.count > count:
+                kept.append(structs.replace(row, count=row.count - count))
         self._topic_table.put(kept)
 
-    def _topic(self, database: sqlite3.Connection, name: str) -> Topic:
+    def _trimmed_counts(self, names: Sequence[str]) -> Counter[str]:
+        """Return how many entries each of the ascending `names` has in the trimmed pieces."""
+        counts = Counter[str]()
+        for piece in self._trimmed_pieces if names else ():
+            rows = self._piece_table.rows(piece, names[0].encode(), names[-1].encode())
+            counts.update({row.name.decode(): row.count for row in rows})
+        return counts
+
+    def _topic(self, name: str, row: TopicRow | None, trimmed_count: int = 0) -> Topic:
+        """Combine a topic's row in the file, if it has one, with its unflushed entries."""
         unflushed_ids = self._memory_piece.by_name.get(name, [])
-        sql = "SELECT count, last_id FROM topics WHERE name = ?"
-        count, last_id = database.execute(sql, (name,)).fetchone() or (0, NO_ENTRY)
-        if pieces := ",".join(map(str, self._trimmed_pieces)):
-            sql = _ID_BYTES_IN_PIECES_SQL.format(pieces)
-            count -= int(database.execute(sql, (name,)).fetchone()[0]) // _ID_BYTES
+        count, last_id = (0, NO_ENTRY) if row is None else (row.count - trimmed_count, row.last_id)
         return Topic(
-            name,
-            count + len(unflushed_ids),
-            unflushed_ids[-1] if unflushed_ids else EntryId(last_id),
+            name, count + len(unflushed_ids), unflushed_ids[-1] if unflushed_ids else last_id
         )
 
     def _close(self) -> None:
-        self._memory_piece, self._largest_stored = _UnflushedIndexPiece(), None
+        self._memory_piece = _UnflushedIndexPiece()
         self._trimmed_pieces = []
         self._cache.clear()
+        self._largest_stored.clear()
         if self._database is not None:
             self._database.close()
             self._database = None
@@ -763,16 +754,10 @@ class TopicIndex:
                 os.remove(self._path + ending)
 
 
-_ID_TYPECODE: Final = "q"
-_ID_BYTES: Final = array(_ID_TYPECODE).itemsize
-"""Size of one entry id in the database. A more compact encoding would be slower to write."""
-
 _SHARED_MEMORY_BYTES_MAX: Final = 1024 * 1024
 """Ample space for SQLite's `-shm` file, which usually has 32 KiB."""
 
 _CACHE_KEY_BYTES: Final = 500
-
-_encode_values = msgspec.msgpack.Encoder().encode
 
 
 def _connect(path: str, stack: ExitStack) -> sqlite3.Connection:
@@ -796,7 +781,8 @@ class _IndexedRange(NamedTuple):
     log_id: LogId | None
     first_id: EntryId
     end: Head
-    topics_checksum: int
+    topics_checksum: int = 0
+    pieces_checksum: int = 0
 
 
 def _indexed_range(database: sqlite3.Connection) -> _IndexedRange | None:
@@ -807,87 +793,26 @@ def _indexed_range(database: sqlite3.Connection) -> _IndexedRange | None:
     row = database.execute("SELECT * FROM coverage").fetchone()
     if row is None:
         return None
-    log_id, first_id, last_id, last_hash, topics_checksum, checksum = row
-    if checksum != _checksum(*row[:-1]):
+    log_id, first_id, last_id, last_hash, *table_checksums, checksum = row
+    if checksum != checksum_of(*row[:-1]):
         raise sqlite3.DatabaseError("the indexed range does not match its checksum")
-    return _IndexedRange(log_id, first_id, Head(Epoch(0), last_id, last_hash), topics_checksum)
+    return _IndexedRange(log_id, first_id, Head(Epoch(0), last_id, last_hash), *table_checksums)
 
 
-_ID_BYTES_IN_PIECES_SQL: Final = (
-    "SELECT total(length(entries)) FROM piece_ids WHERE topic = ? AND first IN ({})"
-)
-
-
-def _take_entry_counts(database: sqlite3.Connection, piece: EntryId) -> dict[str, int]:
-    """Delete up to `ROWS_PER_STATEMENT` rows of a piece, and return how many ids each had."""
-    sql = (
-        "SELECT max(topic), group_concat(hex(topic) || ' ' || length(entries)) "
-        "FROM (SELECT * FROM piece_ids WHERE first = ? ORDER BY topic LIMIT ?)"
-    )
-    last_name, lines = database.execute(sql, (piece, ROWS_PER_STATEMENT)).fetchone()
-    pairs = [line.split(" ") for line in lines.split(",")] if lines else []
-    sql = "DELETE FROM piece_ids WHERE first = ? AND topic <= ?"
-    if database.execute(sql, (piece, last_name)).rowcount != len(pairs):
-        raise _bad_piece_error(last_name, piece)
-    return {unhexlify(name).decode(): int(size) // _ID_BYTES for name, size in pairs}
-
-
-def _name_range(topic: str) -> tuple[bytes, bytes]:
-    """Return the lower and upper bound, in UTF-8, of the topic names that match a filter.
-
-    No name contains the byte 0xFF, so it can end the upper bound.
-    """
-    prefix = filter_prefix(topic)
-    if prefix is None:
-        return topic.encode(), topic.encode()
+def _name_range(prefix: str) -> tuple[bytes, bytes]:
+    """Return the bounds, in UTF-8, of the topic names with `prefix`. No name has the byte 0xFF."""
     return prefix.encode(), prefix.encode() + b"\xff"
 
 
-_MATCHING_ROWS_SQL: Final = (
-    "SELECT topic, entries, entries_checksum FROM piece_ids "
-    "WHERE first = ? AND topic BETWEEN CAST(? AS TEXT) AND CAST(? AS TEXT)"
-)
-
-
-def _largest_topics(topics: Iterable[Topic], count: int) -> list[Topic]:
-    return sorted(topics, key=lambda topic: (-topic.count, topic.topic))[:count]
-
-
-def _stored_largest_topics(database: sqlite3.Connection, prefix: str, count: int) -> list[Topic]:
-    """Return the `count` largest topics with `prefix` in the file. This scans all that match."""
-    sql = (
-        "SELECT name, count, last_id FROM topics WHERE name BETWEEN CAST(? AS TEXT) "
-        "AND CAST(? AS TEXT) ORDER BY count DESC, name LIMIT ?"
-    )
-    return [*starmap(Topic, database.execute(sql, (*_name_range(f"{prefix}*"), count)))]
-
-
-def _stored_pieces_before(database: sqlite3.Connection, stop: int) -> Iterator[EntryId]:
-    """Yield the first id of each stored piece that starts before `stop`, newest first."""
-    sql = "SELECT max(first) FROM piece_ids WHERE first < ?"
-    while piece := database.execute(sql, (stop,)).fetchone()[0]:
-        if type(piece) is not int or piece >= stop:
-            raise sqlite3.DatabaseError("the pieces of the index are out of order")
-        yield EntryId(piece)
-        stop = piece
-
-
-def _stored_ids(database: sqlite3.Connection, topic: str, piece: EntryId) -> Sequence[EntryId]:
+def _stored_ids(table: PieceTable, topic: str, piece: EntryId) -> Sequence[EntryId]:
     """Return the ids, ascending, that match the filter `topic` in the id range `piece`."""
-    rows = database.execute(_MATCHING_ROWS_SQL, (piece, *_name_range(topic))).fetchall()
-    if not rows or any(_checksum(piece, name, ids) != checksum for name, ids, checksum in rows):
-        raise _bad_piece_error(topic, piece)
-    ids = _id_array(b"".join([ids for _, ids, _ in rows]))
+    prefix = filter_prefix(topic)
+    if prefix is None:
+        return _id_array(table.row(piece, topic, with_ids=True).entries)
+    rows = table.rows(piece, *_name_range(prefix), with_ids=True)
+    ids = _id_array(b"".join([row.entries for row in rows]))
     return ids if len(rows) == 1 else _id_array(sorted(ids))
 
 
-def _checksum(*values: object) -> int:
-    return crc32(_encode_values(values))
-
-
-def _bad_piece_error(topic: str, piece: int) -> sqlite3.DatabaseError:
-    return sqlite3.DatabaseError(f"the ids of topic {topic} from entry {piece} on are corrupt")
-
-
 def _id_array(ids: bytes | Iterable[EntryId]) -> Sequence[EntryId]:
-    return cast("Sequence[EntryId]", array(_ID_TYPECODE, ids))
+    return cast("Sequence[EntryId]", array(ID_TYPECODE, ids))
