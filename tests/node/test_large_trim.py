@@ -3,11 +3,12 @@
 import os
 import shutil
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from replog.core.effects import Trim
-from replog.core.errors import DamagedLogError
+from replog.core.errors import DamagedLogError, StorageError
 from replog.node import disk_jobs
 from replog.node.directory import open_directory
 from replog.node.status import Role
@@ -46,6 +47,42 @@ def test_trim_moves_the_log_start_at_once_and_deletes_in_steps(directory, tmp_pa
     assert job is None
     assert directory.log.is_trimmed(31)
     assert jobs.admit(Trim(41))
+
+
+def test_trim_examines_only_the_files_that_it_deletes(directory, tmp_path, monkeypatch):
+    for _ in range(5):
+        directory.log.scrub_next()  # This writes the index files.
+    examined = []
+    for name in ("stat", "listdir", "scandir"):
+        call = getattr(os, name)
+        monkeypatch.setattr(
+            os,
+            name,
+            lambda path, call=call, **options: examined.append(path) or call(path, **options),
+        )
+
+    assert directory.trim(21)
+
+    monkeypatch.undo()
+    assert not [path for path in examined if {"segments", "index"} & {*Path(path).parts}]
+    assert first_ids_of_files(tmp_path) == [21, 31, 41]
+    assert min(int(file.name[:20]) for file in tmp_path.glob("index/*.index")) == 21
+    assert directory.log.size == sum(file.stat().st_size for file in tmp_path.glob("segments/*"))
+
+
+def test_trim_continues_after_a_failed_deletion(directory, tmp_path):
+    first, second, *_ = sorted(tmp_path.glob("segments/*"))
+    first.unlink()
+    second.unlink()
+    second.mkdir()  # `unlink` refuses a directory.
+    with pytest.raises(StorageError):
+        directory.trim(31)
+    assert first_ids_of_files(tmp_path) == [11, 21, 31, 41]
+    second.rmdir()
+
+    assert directory.trim(31)
+
+    assert first_ids_of_files(tmp_path) == [31, 41]
 
 
 def test_restart_between_two_steps_finishes_the_trim(directory, tmp_path, tmp_path_factory):

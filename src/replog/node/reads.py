@@ -86,6 +86,11 @@ class AsyncLogReader:
     def verification_metrics(self) -> VerificationMetrics:
         return self._disk_log.verification_metrics
 
+    @property
+    def log_bytes(self) -> int:
+        """The size of the log's segments up to any damage."""
+        return self._disk_log.size
+
     def try_read_page(self, first: EntryId, last: EntryId) -> Page | None:
         """Read a small page on the event loop, or return None if the caller must use `read`."""
         started = time.monotonic()

@@ -5,6 +5,7 @@ Only one thread at a time may scrub.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from contextlib import suppress
 from typing import Final
 
@@ -47,7 +48,8 @@ class Scrubber:
         if not segments:
             return None
         after = self._last_visited_id if segment_set.damage else self.scrubbed_id
-        segment = next((segment for segment in segments if segment.first_id > after), segments[0])
+        index = bisect_right(segments, after, key=lambda segment: segment.first_id)
+        segment = segments[index % len(segments)]
         # The last segment may have no entries yet, and the pass must still move beyond it.
         self._last_visited_id = max(segment.first_id, segment.stop.head.last_id)
         disk = segment_set.disk

@@ -213,25 +213,22 @@ def remove_repair_leftovers(disk: DataFiles) -> None:
             disk.filesystem.remove(disk.path(name))
 
 
-def remove_trimmed(disk: DataFiles, last_id: EntryId, bytes_max: int | None = None) -> bool:
+def remove_trimmed(disk: DataFiles, last_id: EntryId) -> None:
     """Delete the segments up to `last_id`, oldest first, if a segment starts at the next id.
 
     Safety: in any other order, a crash would leave a gap that recovery reports as damage.
 
-    Returns False if it stopped early, after `bytes_max` bytes. Raises: OSError, SyncFailedError.
+    This examines every file, so it also finds those that are not part of the intact log.
+
+    Raises: OSError, SyncFailedError.
     """
     files = list_segments(disk) if last_id else []
     trimmed = [segment_file for segment_file in files if segment_file.first_id <= last_id]
     if not trimmed or all(segment_file.first_id != last_id + 1 for segment_file in files):
-        return True
-    size = 0
+        return
     for segment_file in trimmed:
         disk.filesystem.remove(disk.path(segment_file.name))
-        size += segment_file.size
-        if bytes_max is not None and size >= bytes_max:
-            break
     disk.sync_segments_directory()
-    return segment_file is trimmed[-1]
 
 
 def recover(
