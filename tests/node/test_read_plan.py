@@ -2,17 +2,25 @@
 
 import asyncio
 import json
+from random import Random
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
+from replog.client.pagination import matches_topic
+from replog.node import search as node_search
 from replog.node.read_plan import ReadPlan, Selection
 from replog.node.reads import CommitWatcher
 from replog.node.topics import TopicReader
 from replog.storage.files import PosixFilesystem
+from replog.storage.format.entry_metadata import MetadataFields
+from replog.storage.reading import field_index, field_table, metadata_reader
+from replog.storage.reading.json_search import FieldCondition, has_fields
 from replog.storage.reading.search import SearchFilter
-from tests.storage.logs import append, open_log
+from tests.node.json_documents import random_message, random_text
+from tests.storage.logs import append, build_field_index, open_log
+from tests.support.variants import slow_except
 
 
 @pytest.fixture
@@ -56,3 +64,142 @@ async def test_page_of_a_topic_queries_the_index_once(log, monkeypatch):
     plan = ReadPlan(sources, Selection("t"))
     assert await read_page(plan, 1, 100, limit=100) == ([*range(1, 100, 2)], None)
     assert log.topics.ids.call_count == 1
+
+
+# --- searches with the field index --------------------------------------------------------------
+
+AUTHORS = (*["shop"] * 20, "ada", "ad", 'b"e, n', "ü", None)
+TOPICS = (*["order-1", "order-2", "order"] * 5, "rare", None)
+TOPIC_FILTERS = (None, None, None, "*", "order", "order-*", "rare", "r*", "absent")
+
+
+class RandomLog:
+    """Fills a log with random messages, and compares searches with decoding all of them."""
+
+    def __init__(self, log, random):
+        self.log, self.random, self.entries, self.fields = log, random, [], []
+        for _ in range(120):
+            ids = range(start := len(self.entries) + 1, start + random.choice([1, 1, 2, 9]))
+            batch = [
+                (one, random_message(random, self.fields), *map(random.choice, (AUTHORS, TOPICS)))
+                for one in ids
+            ]
+            authors, topics = tuple((one, by) for one, _, by, _ in batch), {}
+            for one, _, _, topic in batch:
+                topics |= {topic: (*topics.get(topic, ()), one)} if topic else {}
+            has_author = any(by for _, by in authors)
+            messages = [message for _, message, _, _ in batch]
+            append(log, *messages, authors=authors if has_author else (), topics=topics)
+            self.entries += batch
+        build_field_index(log)
+        self.sources = sources_of(log)
+
+    def _search(self):
+        random = self.random
+        where = tuple(random.choices(self.fields, k=random.choice([0, 1, 1, 1, 1, 2])))
+        if where and random.random() < 0.2:
+            where = (FieldCondition(where[0].path, random_text(random), where[0].value),)
+        has_author = not where or random.random() < 0.2
+        return SearchFilter(random.choice(AUTHORS[-7:-1]) if has_author else None, where=where)
+
+    async def check_searches(self, count):
+        """Return the number of matches."""
+        random, total = self.random, 0
+        for _ in range(count):
+            search, topic_filter = self._search(), random.choice(TOPIC_FILTERS)
+            ids = range(1, len(self.entries) + 1)
+            first, last = random.choice([(1, ids[-1]), sorted(random.sample(ids, 2))])
+            expected = [
+                {"id": one, "message": message}
+                for one, message, by, topic in self.entries[first - 1 : last]
+                if search.by in {None, by} and has_fields(message, search.where)
+                if topic_filter in {None, "*"} or (topic and matches_topic(topic_filter, topic))
+            ]
+            selection = Selection(topic_filter, MetadataFields(), search)
+            last_count = random.choice([None, None, 1, 3])
+            read = random.choice([self._pages, self._pages if last_count else self._steps])
+            lines = b"".join([one async for one in read(selection, first, last, last_count)])
+            found = [*map(json.loads, lines.splitlines())]
+            assert found == expected[-(last_count or 0) :], (selection, first, last, last_count)
+            total += len(found)
+        return total
+
+    async def _pages(self, selection, first, last, last_count):
+        limit, within_s = self.random.choice([None, 2, 50]), self.random.choice([None, 3600])
+        while first:
+            plan = ReadPlan(self.sources, selection)
+            page = await plan.find_page(
+                first, last, last_count=last_count, limit=limit, within_s=within_s
+            )
+            async for lines in plan.entries(page.first, page.last):
+                yield lines
+            first, last_count = page.next_id, None
+
+    async def _steps(self, selection, first, last, _):
+        while first <= last:
+            plan = ReadPlan(self.sources, selection, always_yields=True)
+            lines, end = await plan.read_step(first, last, None, asyncio.Lock())
+            first = 1 + (json.loads(lines.splitlines()[-1])["id"] if lines else end)
+            yield lines
+
+
+def shrink_limits(monkeypatch, random):
+    """Make a small log reach the limits that a large one does."""
+    for module, name, values in (
+        (field_table, "GROUP_BYTES", [200]),
+        (field_table, "RECORD_SHARE_MAX", [0.9]),
+        (field_table, "FEW_GROUPS", [4, 16]),
+        (field_table, "TOKENIZED_BYTES_MAX", [10, 8192]),
+        (field_index, "SEGMENTS_PER_LOOKUP_MAX", [3, 64]),
+        (field_index, "CANDIDATES_ENOUGH", [5, 512]),
+        (metadata_reader, "SEGMENTS_PER_READ_MAX", [2, 32]),
+        (node_search, "FEW_TOPIC_IDS", [2]),
+        (node_search, "TOPIC_IDS_MAX", [20, 8192]),
+        (node_search, "TRAILER_LOOKUPS_MAX", [1, 16]),
+        (node_search, "WINDOW_ENTRIES_MIN", [30]),
+        (node_search, "CACHED_LINE_BYTES_MAX", [0, 10**6]),
+    ):
+        monkeypatch.setattr(module, name, random.choice(values))
+
+
+@pytest.mark.parametrize("seed", slow_except(range(6), 0))
+async def test_search_with_the_field_index_finds_what_decoding_finds(log, monkeypatch, seed):
+    shrink_limits(monkeypatch, random := Random(seed))
+    monkeypatch.setattr(log, "check_candidates", Mock(wraps=log.check_candidates))
+    assert await RandomLog(log, random).check_searches(80) > 50
+    assert log.check_candidates.call_count > 50
+
+
+@pytest.mark.parametrize("seed", slow_except(range(3), 0))
+async def test_missing_torn_corrupt_or_stale_files_change_no_result(
+    log, tmp_path, monkeypatch, seed
+):
+    shrink_limits(monkeypatch, random := Random(seed))
+    random_log = RandomLog(log, random)
+    good = {path: path.read_bytes() for path in sorted(tmp_path.glob("index/*.fields.index"))}
+    assert len(good) > 10
+    for _ in range(8):
+        for path, data in good.items():
+            at = random.randrange(len(data))
+            flipped = bytes(byte ^ (random.random() < 0.05) << at % 8 for byte in data)
+            zeroed = data[:at] + bytes(len(data[at : at + 200])) + data[at + 200 :]
+            other = random.choice([*good.values()])
+            path.write_bytes(random.choice([data[:at], flipped, zeroed, data[4:], other, data]))
+        random.choice([*good]).unlink()
+        await random_log.check_searches(6)
+
+
+@pytest.mark.parametrize("topic", [None, "*", "user", "us*"])
+@pytest.mark.parametrize("bounds", [{}, {"last_count": 3}, {"limit": 9, "within_s": 3600}])
+@pytest.mark.parametrize(
+    "search", [SearchFilter(where=(FieldCondition("user.id", "7"),)), SearchFilter(by="user-7")]
+)
+async def test_search_scans_only_the_open_segment(log, monkeypatch, topic, bounds, search):
+    for one in range(1, 151):
+        message, author = json.dumps({"user": {"id": one % 50}}), f"user-{one % 50}"
+        append(log, message, topics={"user": (one,)}, authors=((one, author),))
+    build_field_index(log)
+    monkeypatch.setattr(log, "scan", Mock(wraps=log.scan))
+    plan = ReadPlan(sources_of(log), Selection(topic, search=search))
+    assert await read_page(plan, 1, 150, **bounds) == ([7, 57, 107], None)
+    assert not any(log.fields.may_cover(call.args[0]) for call in log.scan.call_args_list)

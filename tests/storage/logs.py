@@ -75,6 +75,15 @@ def append_durably(log, *texts, **given):
     return head
 
 
+def build_field_index(log):
+    """Search once, and build the missing files. Return the number of entries in those."""
+    log.fields.candidates([[0]], log.first_id, log.first_id)
+    entries = 0
+    while log.fields.progress(log.head.last_id).pending_entries:
+        entries += log.fields.build_next(log.head.last_id, lambda: None)
+    return entries
+
+
 def extend_backup(backup, log, committed=None):
     """Copy the committed entries to a backup, as `replog backup` does, and return the backup."""
     found = log.committed_segments(log.head.last_id if committed is None else EntryId(committed))

@@ -85,8 +85,8 @@ def found_ids(log, wanted, *, is_yielding=False):
     ids, first = [], 1
     while first <= log.head.last_id:
         matches, lines = log.scan(first, log.head.last_id, wanted, is_yielding=is_yielding)
-        assert [json.loads(line)["id"] for line in lines.splitlines()] == [*matches.ids()]
-        ids += matches.ids()
+        assert [json.loads(line)["id"] for line in lines.splitlines()] == [*matches.ids]
+        ids += matches.ids
         first = matches.last + 1
     return ids
 

@@ -60,7 +60,7 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
                 first, last, search_filter, remaining, is_yielding=first % 4 == 0
             )
             step = [*map(json.loads, lines.splitlines())]
-            assert [entry["id"] for entry in step] == [*matches.ids()]
+            assert [entry["id"] for entry in step] == [*matches.ids]
             found += step
             first = matches.last + 1
         assert found == expected, search_filter
@@ -75,7 +75,7 @@ def test_scan_reports_lines_that_were_overwritten_after_verification(
     monkeypatch.setattr(search, "SHORT_LINE_BYTES", short_line)
     log = open_log(PosixFilesystem(), directory=str(tmp_path))
     append(log, "one", "two", "three")
-    assert len(log.scan(1, 3, SearchFilter(contains="t"))[0]) == 2
+    assert len(log.scan(1, 3, SearchFilter(contains="t"))[0].ids) == 2
     [path] = tmp_path.rglob("*.ndjson")
     with path.open("r+b") as file:
         file.seek(path.read_bytes().index(b"one"))

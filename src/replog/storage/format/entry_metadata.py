@@ -145,7 +145,7 @@ class EntryMetadata:
         self._authors = origin.authors if fields.by else ()
         """The author of each range of consecutive entries; empty if they all have one author."""
         if len(self._authors) == 1 and self._authors[0][0] == origin.first:
-            self._common_fields += _encode_author_field(self._authors[0][1])
+            self._common_fields += encode_author_field(self._authors[0][1])
             self._authors = ()
         self._salt = origin.salt.encode() if fields.salt else b""
         self._erasure, self._first_id = erasure if fields.salt else None, origin.first
@@ -187,10 +187,10 @@ class EntryMetadata:
 
     def _author_field(self, entry_id: int) -> bytes:
         index = bisect_right(self._authors, entry_id, key=itemgetter(0))
-        return _encode_author_field(self._authors[index - 1][1]) if index else b""
+        return encode_author_field(self._authors[index - 1][1]) if index else b""
 
 
-def _encode_author_field(name: str | None) -> bytes:
+def encode_author_field(name: str | None) -> bytes:
     return b"" if name is None else b',"by":%b' % encode_message(name)
 
 

@@ -1,7 +1,7 @@
 """Scan the log for entries by author, by text in the message, or by JSON fields.
 
-Any thread may use it. There is no index: a scan searches the stored bytes, and decodes only
-the lines that can match.
+Any thread may use it. A scan searches the stored bytes, and decodes only the lines that can match.
+`check_candidates` applies the same tests to the entries that an index has selected.
 
 A mask selects entries from a run of consecutive ids. It has one byte for each: 1 or 0.
 """
@@ -9,7 +9,8 @@ A mask selects entries from a run of consecutive ids. It has one byte for each: 
 from __future__ import annotations
 
 import re
-from bisect import bisect_right
+from array import array
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -22,6 +23,7 @@ from typing import Final, cast
 import msgspec
 
 from replog.core.types import EntryId
+from replog.storage.format.entry_metadata import MetadataFields, encode_author_field
 from replog.storage.format.lines import ENTRY_END, ENTRY_PREFIX, encode_message, entry_prefix
 from replog.storage.format.trailers import match_author
 from replog.storage.reading.json_search import (
@@ -32,8 +34,10 @@ from replog.storage.reading.json_search import (
     value_pattern,
 )
 from replog.storage.reading.lookup import batches_at, parse_errors_as_damage
+from replog.storage.reading.metadata_reader import MetadataReader
 from replog.storage.reading.reader import without_trailers
 from replog.storage.reading.substring import has_substring
+from replog.storage.reading.topic_index import MATCH_ALL_FILTER
 from replog.storage.segment_set import SegmentSet
 
 SCAN_BYTES: Final = 512 * 1024
@@ -93,28 +97,16 @@ class SearchFilter:
 
 @dataclass(frozen=True, slots=True)
 class Matches:
-    """The matches among the entries `first` to `last`.
-
-    Attributes:
-        mask: starts at `first`, and ends with the last match.
-    """
+    """The ascending `ids` of the matches among the entries `first` to `last`."""
 
     first: EntryId
     last: EntryId
-    mask: bytes
+    ids: Sequence[EntryId] = ()
 
-    def __len__(self) -> int:
-        return self.mask.count(1)
 
-    def ids(self) -> Sequence[EntryId]:
-        ids = cast("Sequence[EntryId]", range(self.first, self.first + len(self.mask)))
-        return ids if 0 not in self.mask else [*compress(ids, self.mask)]
-
-    def between(self, first: EntryId, last: EntryId) -> Matches:
-        """Return those of the matches that are from `first` to `last`."""
-        first = max(first, self.first)
-        mask = self.mask[first - self.first : max(0, last + 1 - self.first)]
-        return Matches(first, min(last, self.last), mask.rstrip(b"\0"))
+def ids_between(ids: Sequence[EntryId], first: int, last: int) -> Sequence[EntryId]:
+    """Return those of the ascending `ids` that are from `first` to `last`."""
+    return ids[bisect_left(ids, first) : bisect_right(ids, last)]
 
 
 def scan(
@@ -122,15 +114,14 @@ def scan(
     first: EntryId,
     last: EntryId,
     search_filter: SearchFilter,
-    among: Sequence[EntryId] | bytes | None = None,
+    among: Sequence[EntryId] | None = None,
     *,
     is_yielding: bool = False,
 ) -> tuple[Matches, bytes]:
     """Scan one step from `first` towards `last`. Return the matches and their lines.
 
     Args:
-        among: if given, only these entries can match. It is a mask that starts at `first`, or
-            ascending ids of which none is below `first`.
+        among: if given, only these entries can match. They ascend, and none is below `first`.
         is_yielding: make the step short and release the GIL often. An append acquires
             the GIL many times, and each time it would have to wait for a whole step.
 
@@ -151,7 +142,7 @@ def scan(
         if next_id > last or not reads_left:
             break
     if next_id > first:
-        return Matches(first, EntryId(next_id - 1), b""), b""
+        return Matches(first, EntryId(next_id - 1)), b""
     count, last = end.head.last_id + 1 - first, min(last, end.head.last_id)
     with parse_errors_as_damage(segment_set, first):
         payload = payload[payload.index(entry_prefix(first)) :]
@@ -163,8 +154,38 @@ def scan(
                 size = piece.count(ENTRY_END) if is_yielding else mask.count(1)
                 masks.append(select(piece, size))
                 found.append(_select_lines(piece, masks[-1]))
-            mask, lines = narrow(mask, b"".join(masks)), b"".join(found)
-    return Matches(first, last, mask.rstrip(b"\0")), lines
+            mask, lines = _narrow(mask, b"".join(masks)), b"".join(found)
+    return Matches(first, last, _ids_of(mask, first)), lines
+
+
+def check_candidates(
+    reader: MetadataReader,
+    first: EntryId,
+    last: EntryId,
+    search_filter: SearchFilter,
+    ids: Sequence[EntryId],
+) -> tuple[Matches, bytes]:
+    """Like `scan`, but read only `ids`, because no other entry from `first` to `last` can match."""
+    author = search_filter.by
+    lines, last_read_id = reader.lines(MATCH_ALL_FILTER, ids, MetadataFields(by=author is not None))
+    if last_read_id < ids[-1]:
+        ids, last = ids_between(ids, first, last_read_id), last_read_id
+    if author is not None:
+        ending, all_lines = encode_author_field(author) + ENTRY_END, BytesIO(lines).readlines()
+        mask = bytes([line.endswith(ending) for line in all_lines])
+        ids = [*compress(ids, mask)]
+        lines = b"".join([line[: -len(ending)] + ENTRY_END for line in compress(all_lines, mask)])
+    for select in _message_selectors(search_filter):
+        mask = select(lines, len(ids))
+        ids, lines = [*compress(ids, mask)], _select_lines(lines, mask)
+    return Matches(first, last, cast("Sequence[EntryId]", array("Q", ids))), lines
+
+
+def _ids_of(mask: bytes, first: EntryId) -> Sequence[EntryId]:
+    """Return the ids that `mask` selects, in at most 8 bytes each."""
+    skipped, mask = max(0, mask.find(1)), mask.strip(b"\0")
+    ids = range(first + skipped, first + skipped + len(mask))
+    return cast("Sequence[EntryId]", array("Q", compress(ids, mask)) if 0 in mask else ids)
 
 
 def _may_have_match(lines: bytes, search_filter: SearchFilter) -> bool:
@@ -243,15 +264,13 @@ def _select_lines(lines: bytes, mask: bytes) -> bytes:
     return b"".join(compress(BytesIO(lines), mask.rstrip(b"\0"))) if 0 in mask else lines
 
 
-def narrow(mask: bytes, selection: bytes) -> bytes:
+def _narrow(mask: bytes, selection: bytes) -> bytes:
     """Replace the ones in `mask` with the bytes of `selection`, in order."""
     return mask.replace(b"\1", b"%c") % tuple(selection) if 0 in mask else selection
 
 
-def _mask_of(among: Sequence[EntryId] | bytes | None, first: EntryId, last: EntryId) -> bytes:
+def _mask_of(among: Sequence[EntryId] | None, first: EntryId, last: EntryId) -> bytes:
     count = last + 1 - first
-    if isinstance(among, bytes):
-        return among[:count]
     if among is None or len(among := among[: bisect_right(among, last)]) == count:
         return b"\1" * count
     mask = bytearray(count)
@@ -299,7 +318,7 @@ def _mask_of_fields(lines: bytes, count: int, conditions: Sequence[FieldConditio
             plain = _mask_of_pattern(candidates, size, value_pattern(value))
             escaped = _mask_of_escaped(candidates, size, value, ignores_case=False)
             found = _union(found, _union(plain, escaped))
-        mask = narrow(mask, found)
+        mask = _narrow(mask, found)
     return _narrow_by_decoding(mask, lines, partial(has_fields, conditions=conditions))
 
 
@@ -314,7 +333,7 @@ def _mask_of_escaped(lines: bytes, count: int, text: str, *, ignores_case: bool)
             candidates = _select_lines(lines, mask)
             literal = _mask_of_literal(candidates, size, word, ignores_case=ignores_case)
             escaped = _mask_of_escapes(candidates, size, word, ignores_case=ignores_case)
-            mask = narrow(mask, _union(literal, escaped))
+            mask = _narrow(mask, _union(literal, escaped))
     return mask
 
 
@@ -344,7 +363,7 @@ def _narrow_by_decoding(mask: bytes, lines: bytes, is_match: Callable[[str], boo
         if decoded_bytes >= DECODED_BYTES_PER_YIELD:
             decoded_bytes = 0
             sleep(0)
-    return narrow(mask, bytes(selection))
+    return _narrow(mask, bytes(selection))
 
 
 def _mask_of_literal(lines: bytes, count: int, text: str, *, ignores_case: bool) -> bytes:
@@ -358,7 +377,7 @@ def _mask_of_literal(lines: bytes, count: int, text: str, *, ignores_case: bool)
     mask = _mask_of_bytes(lines, count, encoded)
     if 1 in mask and _may_be_false_match(encoded, lines):
         entries = _decode_entries(_select_lines(lines, mask))
-        return narrow(mask, bytes([text in entry.message for entry in entries]))
+        return _narrow(mask, bytes([text in entry.message for entry in entries]))
     return mask
 
 

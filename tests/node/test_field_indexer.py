@@ -1,0 +1,92 @@
+"""The pace of the field index's builder, and how its thread handles failures."""
+
+import threading
+from unittest.mock import Mock
+
+import pytest
+
+from replog.node import field_indexer
+from replog.node.field_indexer import (
+    BESIDE_APPENDS,
+    CATCHING_UP,
+    IDLE_AFTER_S,
+    WHILE_IDLE,
+    FieldIndexer,
+    Pace,
+    Pacer,
+)
+from replog.node.reads import CommitWatcher
+from tests.storage.logs import append_durably, index_files, new_log
+from tests.support.nodes import until
+from tests.support.waiting import DEADLINE_S
+
+
+def test_builder_pauses_until_the_log_has_stopped_growing():
+    pacer = Pacer()
+    pacer.observe(1000, now=0)
+    assert pacer.pace(now=0) is WHILE_IDLE
+    pacer.observe(1001, now=1)
+    pacer.observe(1001, now=IDLE_AFTER_S)
+    assert pacer.pace(now=IDLE_AFTER_S) is BESIDE_APPENDS
+    assert pacer.pace(now=IDLE_AFTER_S + 2) is WHILE_IDLE
+
+
+def test_builder_stops_pausing_while_appends_outrun_it():
+    pacer, paces = Pacer(), []
+    pacer.observe(1000, now=0)
+    pacer.start_run()
+    for visible_id in (1050, 1200, 1250, 1260):
+        pacer.observe(visible_id, now=0)
+        pacer.record_segment(100)
+        paces.append(pacer.pace(now=0))
+    assert paces == [BESIDE_APPENDS, CATCHING_UP, CATCHING_UP, BESIDE_APPENDS]
+
+
+@pytest.fixture
+def searched():
+    """Return a disk and its log of three sealed segments, which a search has found unindexed."""
+    disk, log = new_log()
+    for _ in range(3):
+        append_durably(log, "x" * 1100)
+    log.fields.candidates([[0]], 1, 3)
+    return disk, log
+
+
+def indexer_of(log, is_disk_full=lambda: False):
+    watcher = CommitWatcher()
+    watcher.visible_id = log.head.last_id
+    return FieldIndexer(log.fields, watcher, is_enabled=True, is_disk_full=is_disk_full)
+
+
+async def test_full_disk_causes_one_warning_and_the_build_resumes(searched, monkeypatch, caplog):
+    monkeypatch.setattr(field_indexer, "RETRY_INTERVAL_S", 0)
+    disk, log = searched
+    indexer = indexer_of(log, is_disk_full := Mock(return_value=True))
+    await until(lambda: indexer.start_if_needed() or is_disk_full.call_count > 2, "it retries")
+    assert not [name for name in index_files(disk) if "fields" in name]
+    is_disk_full.return_value = False
+    await until(
+        lambda: indexer.start_if_needed() or indexer.progress.indexed_entries == 3, "it finishes"
+    )
+    await indexer.stop(timeout_s=DEADLINE_S)
+    assert ["field index" in record.message for record in caplog.records] == [True]
+
+
+async def test_stop_abandons_the_current_file(searched, monkeypatch):
+    disk, log = searched
+    is_working = threading.Event()
+    monkeypatch.setattr(field_indexer, "WHILE_IDLE", Pace(work_s=0, pause_s=0))
+
+    def work_until_stopped(_, pause):
+        is_working.set()
+        while True:
+            pause()
+
+    monkeypatch.setattr(log.fields, "_build", work_until_stopped)
+    indexer = indexer_of(log)
+    indexer.start_if_needed()
+    await until(is_working.is_set, "the builder works")
+    await indexer.stop(timeout_s=DEADLINE_S)
+    indexer.start_if_needed()
+    assert not indexer._thread.is_alive()
+    assert not [name for name in index_files(disk) if ".fields." in name]

@@ -1,0 +1,190 @@
+"""How the field index is built, rebuilt and deleted. test_read_plan.py compares its answers."""
+
+import json
+import shutil
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from replog.core.errors import OutOfSpaceError, StorageError
+from replog.storage.files import PosixFilesystem
+from replog.storage.reading.field_index import FieldIndexProgress
+from replog.storage.reading.field_table import search_terms
+from replog.storage.reading.json_search import FieldCondition
+from tests.storage.logs import append_durably, build_field_index, index_files, new_log, open_log
+
+SEGMENT_BYTES = 9000
+SEGMENT_ENTRIES = 5
+
+
+def fill(log, count, key="n"):
+    for _ in range(count):
+        append_durably(log, json.dumps({key: log.head.last_id + 1}) + " " * 1700)
+
+
+def filled_log(key="n"):
+    """Return a disk and a log of four sealed segments and an open one."""
+    disk, log = new_log(segment_bytes_max=SEGMENT_BYTES)
+    fill(log, 4 * SEGMENT_ENTRIES + 1, key)
+    return disk, log
+
+
+@pytest.fixture
+def built():
+    disk, log = filled_log()
+    assert build_field_index(log) == 20
+    return disk, log
+
+
+def look_up(log, number, first=1):
+    terms = search_terms([FieldCondition("n", str(number))], None)
+    return log.fields.candidates(terms, first, log.head.last_id).ids
+
+
+def name_of(first_id):
+    return f"{first_id:020}.fields.index"
+
+
+def indexed_segments(disk):
+    return sorted(int(name[:20]) for name in index_files(disk) if ".fields." in name)
+
+
+def build_next(log, pause=lambda: None):
+    return log.fields.build_next(log.head.last_id, pause)
+
+
+def test_lookup_selects_the_group_of_the_match_and_not_the_open_segment(built):
+    _, log = built
+    assert (look_up(log, 7), look_up(log, 99), look_up(log, 21, first=21)) == ([7], [], None)
+
+
+def test_nothing_is_built_until_a_search_needs_it():
+    disk, log = filled_log()
+    assert (build_next(log), log.fields.progress(21)) == (0, FieldIndexProgress(0, 0))
+    assert not [name for name in index_files(disk) if "fields" in name]
+    assert look_up(log, 7) is None
+    assert log.fields.progress(21) == FieldIndexProgress(0, 20)
+
+
+def test_segment_is_indexed_only_once_all_its_entries_are_committed():
+    _, log = filled_log()
+    look_up(log, 7)
+    assert [log.fields.progress(last).pending_entries for last in (0, 19, 20)] == [0, 15, 20]
+
+
+def test_builder_reaches_the_log_start_although_segments_are_sealed_faster():
+    disk, log = filled_log()
+    look_up(log, 7)
+    for _ in range(4):
+        build_next(log)
+        fill(log, 2 * SEGMENT_ENTRIES)
+    assert indexed_segments(disk) == [1, 6, 11, 16]
+    assert build_field_index(log) == 40
+
+
+def test_build_continues_after_a_restart_without_another_search():
+    disk, log = filled_log()
+    look_up(log, 7)
+    build_next(log)
+    log.close()
+    log = open_log(disk)
+    assert [build_next(log) for _ in range(4)] == [0, 5, 5, 5]
+    assert log.fields.progress(21) == FieldIndexProgress(20, 0)
+
+
+def test_every_flipped_bit_is_harmless_or_causes_a_scan_and_a_rebuild(built):
+    disk, log = built
+    files, rebuilds = index_files(disk), 0
+    good = files[name_of(1)]
+    for bit in range(8 * len(good)):
+        files[name_of(1)] = (int.from_bytes(good) ^ 1 << bit).to_bytes(len(good))
+        found = [look_up(log, number) for number in range(1, 6)]
+        assert all(ids in (None, [number]) for number, ids in enumerate(found, 1))
+        if None in found:
+            assert (build_field_index(log), files[name_of(1)]) == (5, good)
+            rebuilds += 1
+    assert rebuilds > 4 * len(good)
+
+
+def test_file_of_other_entries_with_the_same_ids_is_rebuilt(built):
+    disk, log = built
+    other_disk, other_log = filled_log(key="m")
+    build_field_index(other_log)
+    index_files(disk)[name_of(1)] = index_files(other_disk)[name_of(1)]
+    assert look_up(log, 3) is None
+    assert (build_field_index(log), look_up(log, 3)) == (5, [3])
+
+
+def test_deleted_directory_is_rebuilt_completely_after_one_search(built):
+    disk, log = built
+    index_files(disk).clear()
+    assert build_field_index(log) == 20
+
+
+def test_segment_with_too_many_values_gets_a_small_file_and_is_scanned():
+    disk, log = new_log()
+    append_durably(log, json.dumps({"n": [*range(10_000)]}))
+    assert (build_field_index(log), look_up(log, 7)) == (1, None)
+    assert len(index_files(disk)[name_of(1)]) < log.size / 100
+    assert log.fields.progress(1).pending_entries == 0
+
+
+def test_value_in_most_groups_is_left_to_the_scan():
+    _, log = new_log(segment_bytes_max=50_000)
+    append_durably(log, *['{"n":7}' + " " * 2000] * 30)
+    build_field_index(log)
+    assert (look_up(log, 7), look_up(log, 8)) == (None, [])
+
+
+def test_trim_deletes_the_files_of_its_segments(built):
+    disk, log = built
+    log.trim(log.trim_boundary(11))
+    assert indexed_segments(disk) == [11, 16]
+    assert log.fields.progress(21) == FieldIndexProgress(10, 0)
+
+
+@pytest.mark.parametrize("pauses_before_trim", range(11))
+def test_trim_during_a_build_leaves_no_file(pauses_before_trim):
+    disk, log = filled_log()
+    look_up(log, 7)
+
+    def trim_once():
+        if pause.call_count == pauses_before_trim + 1:
+            log.trim(log.trim_boundary(21))
+
+    build_next(log, pause := Mock(side_effect=trim_once))
+    assert (log.first_id, indexed_segments(disk)) == (21, [])
+    fill(log, SEGMENT_ENTRIES)
+    assert (build_field_index(log), indexed_segments(disk)) == (5, [21])
+
+
+def test_build_waits_for_disk_space():
+    disk, log = filled_log()
+    look_up(log, 7)
+    with pytest.raises(OutOfSpaceError):
+        build_next(log, lambda: setattr(disk, "is_full", True))
+    assert indexed_segments(disk) == []
+    disk.is_full = False
+    assert build_field_index(log) == 20
+
+
+def test_file_that_cannot_be_written_does_not_count_as_built(monkeypatch):
+    disk, log = filled_log()
+    monkeypatch.setattr(disk.derived_files("data/index"), "write", lambda *_: None)
+    with pytest.raises(StorageError, match="cannot be written"):
+        build_field_index(log)
+    assert log.fields.progress(21) == FieldIndexProgress(0, 20)
+
+
+@pytest.mark.parametrize(
+    ("total_mib", "free_mib", "has_room"),
+    [(100, 15, True), (100, 13, False), (10**6, 1030, True), (10**6, 1026, False)],
+)
+def test_disk_has_room_if_a_tenth_or_a_gibibyte_stays_free(
+    tmp_path, monkeypatch, total_mib, free_mib, has_room
+):
+    usage = SimpleNamespace(total=total_mib << 20, free=free_mib << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    files = PosixFilesystem().derived_files(str(tmp_path / "index"))
+    assert files.has_room_for(4 << 20) == has_room
