@@ -95,6 +95,13 @@ def _system_cpu_s() -> float:
     return (user + nice + system + irq + soft_irq + stolen) / os.sysconf("SC_CLK_TCK")
 
 
+def process_cpu_s(pid: int) -> float:
+    """Return the CPU time of a process, including threads that have ended (Linux only)."""
+    return time.clock_gettime(
+        ~pid << 3 | 2
+    )  # Python lacks clock_getcpuclockid, which returns this.
+
+
 def time_syncs(path: Path, count: int = 200) -> list[float]:
     """Return the milliseconds of each of `count` syncs after a write."""
     sync = getattr(os, "fdatasync", os.fsync)

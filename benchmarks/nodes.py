@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from tests.support.certificates import Authority
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster
+from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, responds
+from tests.support.waiting import wait_until
 
 IS_COLD_START = True
 """Tests turn this off to start nodes quickly, because they ignore the measured values."""
 
 EXTRA_OPTIONS: tuple[str, ...] = ()
 """Tests raise the election timeout here, so that a stall does not move the master."""
+
+INDEXING_DEADLINE_S = 3600
 
 MASTER_MOVED = "the cluster elected another master: run this again on an idle machine"
 
@@ -47,6 +53,38 @@ def running_cluster(directory: Path) -> Iterator[ProcessCluster]:
         cluster.start_all().wait_voting()
         yield cluster
         check_master_unchanged(cluster)
+
+
+@contextmanager
+def running_node(directory: Path, *options: str, checkout: Path | None = None) -> Iterator[Node]:
+    """Yield a single node that has indexed its topics. It runs `checkout`, if that is given."""
+    with benchmark_cluster(directory, secondaries=0) as cluster:
+        node = cluster.master
+        node.options += options
+        if checkout is not None:
+            node.cold_start, node.settings["PYTHONPATH"] = True, str(checkout.resolve() / "src")
+        cluster.start_all()
+        wait_until(
+            lambda: responds(f"{node.url}/topics?limit=1"),
+            "the node has indexed the topics",
+            deadline_s=INDEXING_DEADLINE_S,
+            explain=cluster.explain,
+        )
+        yield node
+        cluster.stop(node.name)
+
+
+@contextmanager
+def linked_copy(directory: Path) -> Iterator[Path]:
+    """Yield a temporary copy of a stopped single node. Its sealed segments are hard links."""
+    sealed = set(sorted((directory / MASTER / "segments").iterdir())[:-1])
+
+    def copy(source: str, target: str) -> None:
+        (os.link if Path(source) in sealed else shutil.copy)(source, target)
+
+    with TemporaryDirectory(dir=directory) as temporary:
+        shutil.copytree(directory / MASTER, Path(temporary) / MASTER, copy_function=copy)
+        yield Path(temporary)
 
 
 def check_master_unchanged(cluster: ProcessCluster) -> None:

@@ -2,6 +2,8 @@
 
 One node of each system holds the same events, and answers through its Python client. Every round
 asks for something else. The program fails unless both systems return the same rows.
+
+A second table shows what the first build of the field index costs, and how it affects appends.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from heapq import nsmallest
 from itertools import islice
@@ -23,21 +25,21 @@ from tempfile import TemporaryDirectory
 
 import psycopg
 
+from benchmarks import field_index
 from benchmarks.events import old_log
-from benchmarks.nodes import benchmark_cluster
+from benchmarks.machine import process_cpu_s
+from benchmarks.nodes import linked_copy, running_node
 from benchmarks.peers import HOST, BenchmarkError, programs
 from benchmarks.peers.clusters import Postgres
 from benchmarks.report import markdown_table, two_digits
 from replog import Client, Entry
-from tests.support.cluster import responds
+from tests.support.cluster import MASTER, Node
 from tests.support.old_log import OldEntry, OldLog
-from tests.support.waiting import wait_until
 
 LOOKUP_ROUNDS = 21
 SCAN_ROUNDS = 3
 _PAGE_ROWS = 2000
 """This is about the size of the pages that replog's client requests."""
-_INDEXING_DEADLINE_S = 3600
 _FIRST_ENTRIES = 1000
 """The lowest user ids among this many entries have two digits."""
 
@@ -127,7 +129,7 @@ READS = (
         _entries_of_lowest_users,
     ),
     Read(
-        "Search by `request`, which neither indexes",
+        "Search by `request`, which PostgreSQL does not index",
         SCAN_ROUNDS,
         lambda client, entry: client.read(where={"request": _request(entry)}, details=True),
         # With LIKE, PostgreSQL parses only the messages that contain the value, as replog does.
@@ -154,6 +156,7 @@ class Answer:
     elapsed_s: float
     rows: int
     digest: int
+    node_cpu_s: float = 0.0
 
 
 def _consume(read: Callable[[], Iterable[tuple]]) -> Answer:
@@ -163,15 +166,21 @@ def _consume(read: Callable[[], Iterable[tuple]]) -> Answer:
     return Answer(time.perf_counter() - started, rows, digest)
 
 
+def _ask_replog(read: Read, client: Client, entry: OldEntry, node_pid: int) -> Answer:
+    started_s = process_cpu_s(node_pid)
+    answer = _consume(lambda: map(_row_of, read.replog(client, entry)))
+    return replace(answer, node_cpu_s=process_cpu_s(node_pid) - started_s)
+
+
 def compare(
-    read: Read, client: Client, cursor: psycopg.Cursor, entry: OldEntry
+    read: Read, client: Client, cursor: psycopg.Cursor, entry: OldEntry, node_pid: int
 ) -> tuple[Answer, Answer]:
     """Return replog's answer and PostgreSQL's.
 
     Raises:
         BenchmarkError: The rows or their order differ, or there are no rows.
     """
-    ours = _consume(lambda: map(_row_of, read.replog(client, entry)))
+    ours = _ask_replog(read, client, entry, node_pid)
     theirs = _consume(lambda: read.postgres(cursor, entry))
     if ours.digest != theirs.digest or not ours.rows:
         raise BenchmarkError(
@@ -184,30 +193,12 @@ def compare(
 # --- the two systems ----------------------------------------------------------------------------
 
 
-@contextmanager
-def _replog(directory: Path, log: OldLog) -> Iterator[Client]:
-    """Yield the client of a node that has its index files, and has just been restarted."""
-    with benchmark_cluster(directory, secondaries=0) as cluster:
-        node = cluster.master
-
-        def start() -> Client:
-            cluster.start_all()
-            wait_until(
-                lambda: responds(f"{node.url}/topics?limit=1"),
-                "the node has indexed the topics",
-                deadline_s=_INDEXING_DEADLINE_S,
-                explain=cluster.explain,
-            )
-            return Client(node.url, token="")
-
-        if not (node.data / "node.json").exists():  # This file is written last.
-            log.write(node.data)
-        with start() as client:
-            list(client.read(contains="absent"))  # A search builds the missing segment indexes.
-        cluster.stop(node.name)
-        with start() as client:
-            client.status()
-            yield client
+def _prepare(directory: Path, log: OldLog) -> None:
+    """Write the log and its topic and segment indexes, unless an earlier run has done that."""
+    if not (directory / MASTER / "node.json").exists():  # This file is written last.
+        log.write(directory / MASTER)
+    with running_node(directory) as node, Client(node.url, token="") as client:
+        list(client.read(contains="absent"))  # A search builds the missing segment indexes.
 
 
 @contextmanager
@@ -237,24 +228,67 @@ def _load_into_page_cache(directory: Path) -> None:
                 pass
 
 
-def measure(directory: Path, entries: int, program: programs.Program) -> list[list[str]]:
-    """Return the table's rows for one log. Data that is already in `directory` is used again."""
-    directory.mkdir(exist_ok=True)
-    log, random, rows = old_log(entries), Random(1), []  # noqa: S311 - it only picks entries
-    server = Postgres(program, directory / "postgres")
-    with _postgres(server, log) as cursor, _replog(directory, log) as client:
-        _load_into_page_cache(directory)
+@contextmanager
+def _other_version(directory: Path, checkout: Path) -> Iterator[Node]:
+    """Yield a node of another version, on a copy of the log. It may rebuild the indexes."""
+    with linked_copy(directory) as copy:
+        with running_node(copy, checkout=checkout):
+            pass
+        with running_node(copy, checkout=checkout) as node:
+            yield node
+
+
+def _measure_reads(
+    log: OldLog, cursor: psycopg.Cursor, node: Node, other: Node | None
+) -> Iterator[list[str]]:
+    random = Random(1)  # noqa: S311 - it only picks entries
+    with Client(node.url, token="") as client, Client((other or node).url, token="") as its_client:
+        client.status()
+        its_client.status()
         for read in READS:
-            chosen = read.choose(log, random, read.rounds)
-            pairs = [compare(read, client, cursor, entry) for entry in chosen]
-            ours, theirs = zip(*pairs, strict=True)
+            ours, theirs, before = list[Answer](), list[Answer](), list[Answer]()
+            for entry in read.choose(log, random, read.rounds):
+                our_answer, their_answer = compare(read, client, cursor, entry, node.pid)
+                ours.append(our_answer)
+                theirs.append(their_answer)
+                if other is not None:
+                    before.append(_ask_replog(read, its_client, entry, other.pid))
+                    if before[-1].digest != our_answer.digest:
+                        raise BenchmarkError(f"{read.title}: the versions differ for {entry.id}")
             found = two_digits(median(answer.rows for answer in ours)).removesuffix(".0")
-            rows.append([read.title, f"{entries:,}", found, _duration(ours), _duration(theirs)])
-    return rows
+            row = [read.title, f"{log.entries:,}", found, _duration(ours), _duration(theirs)]
+            if before:
+                row += _duration(before), f"{_cpu_time(ours)} / {_cpu_time(before)}"
+            yield row
+
+
+def measure(
+    directory: Path, entries: int, program: programs.Program, before: Path | None
+) -> tuple[list[list[str]], dict[str, str]]:
+    """Return the rows of the reads on one log, and the figures of its field index.
+
+    Data that is already in `directory` is used again.
+    """
+    directory.mkdir(exist_ok=True)
+    log = old_log(entries)
+    _prepare(directory, log)
+    with ExitStack() as stack:
+        cursor = stack.enter_context(_postgres(Postgres(program, directory / "postgres"), log))
+        other = before and stack.enter_context(_other_version(directory, before))
+        _load_into_page_cache(directory)
+        figures = field_index.first_build(directory)
+        with running_node(directory) as node:
+            field_index.wait_until_built(node)
+            rows = [*_measure_reads(log, cursor, node, other)]
+    return rows, figures | field_index.appends_during_build(directory)
 
 
 def _duration(answers: Sequence[Answer]) -> str:
     return two_digits(1000 * median(answer.elapsed_s for answer in answers))
+
+
+def _cpu_time(answers: Sequence[Answer]) -> str:
+    return two_digits(1000 * median(answer.node_cpu_s for answer in answers))
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -263,21 +297,32 @@ def main(arguments: Sequence[str] | None = None) -> None:
     add("--entries", type=int, nargs="+", default=[300_000, 3_000_000], help="each log's length")
     add("--keep", type=Path, metavar="DIR", help="keep the data here, and use it again next time")
     add("--programs", nargs="+", type=Path, default=[], metavar="DIR", help="search before PATH")
+    add("--before", type=Path, metavar="CHECKOUT", help="also time the reads of this version")
     options = parser.parse_args(arguments)
     if min(options.entries) < 2 * LOOKUP_ROUNDS:
         parser.error(f"--entries must be at least {2 * LOOKUP_ROUNDS}")
     if options.keep and not options.keep.is_dir():
         parser.error(f"{options.keep} is not a directory")
+    if options.before and not (options.before / "src/replog").is_dir():
+        parser.error(f"{options.before} is not a checkout of replog")
     try:
         program = programs.find(programs.POSTGRES, programs.search_path(options.programs))
         with TemporaryDirectory(prefix="replog-old-log-") as temporary:
             Path(temporary).chmod(0o711)  # PostgreSQL may run as another user
             parent = Path(options.keep or temporary).absolute()
-            logs = [measure(parent / str(count), count, program) for count in options.entries]
+            results = [
+                measure(parent / str(count), count, program, options.before)
+                for count in options.entries
+            ]
     except BenchmarkError as error:
         sys.exit(f"The comparison failed: {error}")
     header = ["Read", "Entries", "Returned", "replog, ms", f"PostgreSQL {program.version}, ms"]
-    print(markdown_table(header, (row for rows in zip(*logs, strict=True) for row in rows)))
+    header += ["Before, ms", "Node's CPU now / before, ms"] if options.before else []
+    reads, figures = zip(*results, strict=True)
+    print(markdown_table(header, (row for rows in zip(*reads, strict=True) for row in rows)))
+    header = ["Field index", *(f"{count:,} entries" for count in options.entries)]
+    print()
+    print(markdown_table(header, ([name, *(one[name] for one in figures)] for name in figures[0])))
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from pathlib import Path
 from random import Random
 from urllib.parse import quote, urlsplit
 
+from benchmarks.machine import process_cpu_s
 from benchmarks.nodes import benchmark_cluster
 from benchmarks.report import two_digits
 from replog import Client
@@ -68,15 +69,10 @@ def _read(url: str, query: str) -> None:
     assert response.status == 200, (query, response.status)
 
 
-def _cpu_s(pid: int) -> float:
-    threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
-    return sum(int(path.read_text().split()[0]) for path in threads) / 1e9
-
-
 def _read_cpu_s(url: str, pid: int, query: str) -> float:
-    before = _cpu_s(pid)
+    before = process_cpu_s(pid)
     _read(url, query)
-    return _cpu_s(pid) - before
+    return process_cpu_s(pid) - before
 
 
 def _append_delays_ms(client: Client, url: str, query: str) -> list[float]:
@@ -102,8 +98,10 @@ def main() -> None:
     with (
         tempfile.TemporaryDirectory() as directory,
         benchmark_cluster(Path(directory), secondaries=0) as cluster,
-        Client(cluster.start_all().urls) as client,
+        Client(cluster.urls) as client,
     ):
+        cluster.master.options += ("--field-index", "off")  # This measures scans.
+        cluster.start_all()
         url, pid = cluster.url(MASTER), cluster.master.pid
         random = Random(1)  # noqa: S311 - the same log each time
         for first in range(0, ENTRY_COUNT, BATCH_ENTRIES):

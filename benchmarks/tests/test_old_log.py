@@ -1,6 +1,9 @@
 """The comparison on an old log reports a time only if both systems return the same rows."""
 
+import os
 import sys
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -9,13 +12,15 @@ from benchmarks.peers import BenchmarkError, programs
 from replog import Entry
 from tests.support.tools import REQUIRE_TOOLS
 
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+
 ENTRIES = [Entry(1, "a", topic="t"), Entry(2, "b", topic="t")]
 ROWS = [(1, None, "t", None, "a"), (2, None, "t", None, "b")]
 
 
 def compare(entries, rows):
     read = old_log.Read("a read", 1, lambda *_: entries, lambda *_: rows)
-    return old_log.compare(read, None, None, events.old_log(2).entry(1))
+    return old_log.compare(read, None, None, events.old_log(2).entry(1), os.getpid())
 
 
 def test_equal_rows_are_counted():
@@ -40,7 +45,6 @@ def test_different_or_empty_results_are_an_error(entries, rows):
 
 @pytest.mark.slow
 @pytest.mark.processes
-@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 def test_both_systems_answer_every_read_alike(monkeypatch, capsys):
     try:
         programs.find(programs.POSTGRES, programs.search_path([]))
@@ -48,7 +52,12 @@ def test_both_systems_answer_every_read_alike(monkeypatch, capsys):
         assert not REQUIRE_TOOLS, "needs PostgreSQL"
         pytest.skip("needs PostgreSQL (apt-get install postgresql)")
     monkeypatch.setattr(nodes, "IS_COLD_START", False)
-    old_log.main(["--entries", "2500"])
-    rows = [line.strip("| ").split(" | ") for line in capsys.readouterr().out.splitlines()[2:]]
+    monkeypatch.setattr(old_log, "old_log", lambda size: replace(events.old_log(size), segments=9))
+    old_log.main(["--entries", "2500", "--before", str(Path(old_log.__file__).parents[1])])
+    rows, figures = (
+        [line.strip("| ").split(" | ") for line in table.splitlines()[2:]]
+        for table in capsys.readouterr().out.split("\n\n")
+    )
     assert [row[0] for row in rows] == [read.title for read in old_log.READS]
     assert (rows[0][2], rows[-1][2]) == ("1", "2,500")
+    assert 1 < float(dict(figures)["Size, % of the log"]) < 26

@@ -1,0 +1,114 @@
+"""What building the field index costs. `benchmarks.old_log` reports these figures."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Iterable
+from pathlib import Path
+from statistics import median
+
+from benchmarks.events import next_request
+from benchmarks.load import HttpExchange, Round, closed_loop
+from benchmarks.machine import process_cpu_s
+from benchmarks.nodes import INDEXING_DEADLINE_S, linked_copy, running_node
+from benchmarks.peers import BenchmarkError
+from benchmarks.report import two_digits
+from replog import Client
+from tests.support.cluster import MASTER, Node, call
+
+APPEND_PAIRS = 7
+APPEND_ROUND_S = 3.0
+_WARM_UP_S = 1.0
+_LOG_BYTES_MIN = 400_000_000
+"""The build of a smaller log could end during a round of appends."""
+_POLL_S = 0.25
+
+
+def _metric(node: Node, name: str) -> float:
+    text = call("GET", f"{node.url}/metrics").text
+    return float(re.findall(rf"^replog_{name} (.+)$", text, re.MULTILINE)[0])
+
+
+def _start_build(node: Node) -> None:
+    with Client(node.url, token="") as client:
+        list(client.read(where={"request": "r000000001"}, limit=1))
+
+
+def wait_until_built(node: Node) -> None:
+    deadline = time.monotonic() + INDEXING_DEADLINE_S
+    while _metric(node, "field_index_pending_entries"):
+        if time.monotonic() > deadline:
+            raise BenchmarkError(f"the field index is not being built:\n{node.output()}")
+        time.sleep(_POLL_S)
+
+
+def _size(paths: Iterable[Path]) -> int:
+    return sum(path.stat().st_size for path in paths)
+
+
+def _remove_index(directory: Path) -> None:
+    for path in (directory / MASTER).glob("index/*fields*"):
+        path.unlink()
+
+
+def first_build(directory: Path) -> dict[str, str]:
+    """Build the index of an idle node from nothing."""
+    _remove_index(directory)
+    with running_node(directory) as node:
+        started, cpu_before_s = time.monotonic(), process_cpu_s(node.pid)
+        _start_build(node)
+        wait_until_built(node)
+        share = _size(node.data.glob("index/*.fields.index")) / _size(node.segment_files())
+        return {
+            "First build on an idle node, s": two_digits(time.monotonic() - started),
+            "Its CPU time, s": two_digits(process_cpu_s(node.pid) - cpu_before_s),
+            "Size, % of the log": two_digits(100 * share),
+        }
+
+
+def _append(node: Node, seconds: float) -> Round:
+    result = asyncio.run(
+        closed_loop(
+            node.host,
+            node.port,
+            clients=1,
+            seconds=seconds,
+            exchange=lambda: HttpExchange(next_request),
+        )
+    )
+    if result.failures:
+        raise BenchmarkError(f"an append failed: {result.first_failure!r}")
+    return result
+
+
+def _append_round(directory: Path, *, is_building: bool) -> Round:
+    _remove_index(directory)
+    with running_node(directory) as node:
+        if is_building:
+            _start_build(node)
+        _append(node, _WARM_UP_S)
+        result = _append(node, APPEND_ROUND_S)
+        has_built = (node.data / "index/fields.wanted").exists()
+        if is_building and not (has_built and _metric(node, "field_index_pending_entries")):
+            raise BenchmarkError(f"no build ran throughout the appends:\n{node.output()}")
+        return result
+
+
+def appends_during_build(directory: Path) -> dict[str, str]:
+    """Compare one client's appends with and without a build, in alternating rounds on a copy."""
+    names = ("p99 of appends during a build, relative to none", "Their rate, relative to none")
+    if _size((directory / MASTER / "segments").iterdir()) < _LOG_BYTES_MIN:
+        return dict.fromkeys(names, "-")
+    p99_ratios, rate_ratios = list[float](), list[float]()
+    with linked_copy(directory) as copy:
+        for pair in range(APPEND_PAIRS):
+            order = (False, True) if pair % 2 else (True, False)
+            rounds = {one: _append_round(copy, is_building=one) for one in order}
+            p99_ratios.append(rounds[True].percentile_ms(99) / rounds[False].percentile_ms(99))
+            rate_ratios.append(rounds[True].per_second / rounds[False].per_second)
+    return {
+        name: f"{median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
+        for name, ratios in zip(names, (p99_ratios, rate_ratios), strict=True)
+    }
