@@ -1,13 +1,14 @@
 """Reads of entries that lie in many segments."""
 
 import json
+from random import Random
 
 import pytest
 
 from replog.core.errors import DamagedLogError
 from replog.storage.reading.metadata_reader import SEGMENTS_PER_READ_MAX
 from replog.storage.reading.topic_index import TopicsNotReadyError
-from tests.storage.logs import SEGMENTS, append_durably, index_files, new_log, open_log
+from tests.storage.logs import SEGMENTS, append, append_durably, index_files, new_log, open_log
 
 IDS = range(1, 41)
 
@@ -57,3 +58,20 @@ def test_read_ends_before_a_segment_that_must_be_verified_first(stored):
     del index_files(disk)[f"{9:020}.index"]
     assert read_ids(log, [2, 3, 9, 12]) == [2, 3]
     assert read_ids(log, [9, 12]) == [9, 12]
+
+
+def test_few_entries_of_a_block_are_read_wherever_they_lie():
+    random, expected = Random(1), []
+    _, log = new_log(segment_bytes_max=400_000)
+    for batch in range(300):
+        sizes = random.choices([10, 500, 2000, 20_000], [9, 9, 9, 1], k=random.choice([1, 1, 2, 6]))
+        ids = range(len(expected) + 1, len(expected) + 1 + len(sizes))
+        append(log, *("x" * size for size in sizes), topics={f"t{batch}": tuple(ids)})
+        expected += (
+            {"id": one, "message": "x" * size, "topic": f"t{batch}"}
+            for one, size in zip(ids, sizes, strict=True)
+        )
+    for first in range(1, len(expected) - 2):
+        ids = random.choice([[first], [first, first + 1], [first, first + 3]])
+        lines, _ = log.lines_for_ids("*", ids)
+        assert [*map(json.loads, lines.splitlines())] == [expected[one - 1] for one in ids]

@@ -4,8 +4,9 @@ Any thread may use it.
 
 The cost of a read follows the number of entries that it returns, and not the size of their
 batches. A block is the run of batches between two points of a segment's sparse index. A small
-block is read whole. A large block ends with a large batch, of which only the trailer and the
-requested lines are read. Large trailers are cached, so paging through a batch parses them once.
+block is read whole, unless a few entries are found where they are expected. A large block ends with
+a large batch, of which only the trailer and the requested lines are read. Large trailers are
+cached, so paging through a batch parses them once.
 """
 
 from __future__ import annotations
@@ -58,6 +59,9 @@ from replog.storage.segment_set import SegmentSet
 
 AVERAGE_LINE_GAP_BYTES_MAX: Final = 16 * 1024
 """If the requested lines are on average farther apart than this, each is read separately."""
+
+ESTIMATE_MARGIN_BYTES: Final = 4096
+"""A few entries of a block are first sought this far around their estimated position."""
 
 SEGMENTS_PER_READ_MAX: Final = 32
 """Scattered entries share a read, because a switch between threads costs more than an entry."""
@@ -212,13 +216,16 @@ class MetadataReader:
                 stop = open_segment.offset_of_line(trailer.first_id, bounds)
                 ids = ids[: bisect_right(ids, trailer.first_id - 1)]
         ids = ids[: bisect_right(ids, end.head.last_id)]
-        payload = open_segment.read(start.offset, stop)
+        block = EntryByteRange(
+            start.offset, stop, EntryId(start.head.last_id + 1), end.head.last_id
+        )
+        payload = _read_around(open_segment, block, ids) or open_segment.read(start.offset, stop)
         return self._lines_of_batches(payload, topic, ids, fields), len(ids)
 
     def _lines_of_batches(
         self, payload: bytes, topic: str, ids: Sequence[EntryId], fields: MetadataFields
     ) -> bytes:
-        """Return the lines of `ids`, which must all be in the complete batches of `payload`."""
+        """Return the lines of `ids`, which `payload` must contain with their trailers."""
         parts, name_prefix = list[bytes](), _encoded_name_prefix(topic)
         count = offset = 0
         while count < len(ids):
@@ -288,6 +295,20 @@ def _with_metadata(
         return ENTRY_END.join(lines) + ENTRY_END
     erasure = trailer.erasure if fields.salt else None
     return EntryMetadata(trailer.origin, erasure, fields).join_lines(lines, ids)
+
+
+def _read_around(open_segment: OpenSegment, block: EntryByteRange, ids: Sequence[EntryId]) -> bytes:
+    """Try to read only the part of a block with `ids` and their trailers. Return b"" otherwise."""
+    start = max(block.start, block.estimate_offset(ids[0]) - ESTIMATE_MARGIN_BYTES)
+    stop = min(block.stop, block.estimate_offset(ids[-1] + 1) + ESTIMATE_MARGIN_BYTES)
+    if not 0 < stop - start < (block.stop - block.start) // 3:
+        return b""
+    data = open_segment.read(start, stop)
+    data = data[: data.rfind(b"\n") + 1]
+    first_line, last_line = (data.find(entry_prefix(one)) for one in (ids[0], ids[-1]))
+    has_lines = min(first_line, last_line) >= 0
+    has_trailer = has_lines and data.find(NEWLINE_AND_TRAILER_PREFIX, last_line) >= 0
+    return data[first_line:] if has_trailer else b""
 
 
 def _lines_of_large_batch(
