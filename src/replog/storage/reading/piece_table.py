@@ -38,21 +38,22 @@ SELECT CAST(group_concat(first || ' ' || seed || ' ' || hex(topic)) AS BLOB) FRO
 _SELECT_ROWS_SQL: Final = """
 SELECT CAST(group_concat(line) AS BLOB) FROM (
     SELECT hex(topic) || ' ' || before || ' ' || length(entries) || ' ' || checksum || ' '
-        || entries_checksum || ' ' || CASE WHEN ?4 AND topic BETWEEN CAST(?2 AS TEXT)
-        AND CAST(?3 AS TEXT) THEN hex(entries) ELSE '' END AS line
-    FROM piece_ids WHERE first = ?1 AND topic BETWEEN
-        (SELECT max(topic) FROM piece_ids WHERE first = ?1 AND topic <= CAST(?2 AS TEXT))
-        AND ifnull((SELECT min(topic) FROM piece_ids WHERE first = ?1 AND topic > CAST(?3 AS TEXT)),
-            CAST(?3 AS TEXT))
-    ORDER BY topic LIMIT ?5)
+        || entries_checksum || ' ' || CASE WHEN :with_ids AND topic BETWEEN CAST(:low AS TEXT)
+        AND CAST(:high AS TEXT) THEN hex(entries) ELSE '' END AS line
+    FROM piece_ids WHERE first = :piece
+    AND topic >= (
+        SELECT max(topic) FROM piece_ids WHERE first = :piece AND topic <= CAST(:low AS TEXT))
+    AND topic <= ifnull((
+        SELECT min(topic) FROM piece_ids WHERE first = :piece AND topic > CAST(:high AS TEXT)
+    ), CAST(:high AS TEXT))
+    ORDER BY topic LIMIT :limit)
 """
-"""Returns the rows of piece ?1 from name ?2 to name ?3 and their neighbours."""
+"""Returns the rows of a piece from the name `low` to the name `high`, and their neighbours."""
 
-_SELECT_ROW_SQL: Final = """
-SELECT before, length(entries) / ?3, checksum, entries_checksum,
-    CAST(CASE WHEN ?4 THEN ifnull(entries, '') ELSE '' END AS BLOB),
-    (SELECT CAST(topic AS BLOB) FROM piece_ids WHERE first = ?1 AND topic > ?2 ORDER BY topic)
-FROM piece_ids WHERE first = ?1 AND topic = ?2
+_SELECT_ROW_AND_NEXT_SQL: Final = """
+SELECT CAST(topic AS BLOB), before, length(entries), checksum, entries_checksum,
+    CASE WHEN :with_ids AND topic = :name THEN CAST(entries AS BLOB) END
+FROM piece_ids WHERE first = :piece AND topic >= :name ORDER BY topic LIMIT 2
 """
 
 _encode_values = msgspec.msgpack.Encoder().encode
@@ -109,16 +110,15 @@ class PieceTable:
 
     def row(self, piece: EntryId, name: str, *, with_ids: bool = False) -> PieceRow:
         """Return a row that a verified link points to. This takes half as long as `rows`."""
-        found = self._database.execute(
-            _SELECT_ROW_SQL, (piece, name, ID_BYTES, with_ids)
-        ).fetchone()
-        if found is None or piece not in self._starts:
+        parameters = {"piece": piece, "name": name, "with_ids": with_ids}
+        found = self._database.execute(_SELECT_ROW_AND_NEXT_SQL, parameters).fetchall()
+        if not found or piece not in self._starts:
             raise sqlite3.DatabaseError(
                 f"the ids of topic {name} from entry {piece} on are missing"
             )
-        before, count, checksum, entries_checksum, entries, next_name = found
-        row = PieceRow(name.encode(), before, count, entries)
-        seed, next_name = self._starts[piece].seed, next_name or _END_OF_PIECE
+        _, before, size, checksum, entries_checksum, entries = found[0]
+        row = PieceRow(name.encode(), before, (size or 0) // ID_BYTES, entries or b"")
+        seed, next_name = self._starts[piece].seed, found[1][0] if found[1:] else _END_OF_PIECE
         _verify(row, seed, next_name, checksum, entries_checksum, with_ids=with_ids)
         return row
 
@@ -136,7 +136,14 @@ class PieceTable:
         if start is None or high < start.name:
             return []
         low, limit = max(low, start.name), -1 if count is None else count + 2
-        lines = select_lines(self._database, _SELECT_ROWS_SQL, piece, low, high, with_ids, limit)
+        parameters = {
+            "piece": piece,
+            "low": low,
+            "high": high,
+            "with_ids": with_ids,
+            "limit": limit,
+        }
+        lines = select_lines(self._database, _SELECT_ROWS_SQL, parameters)
         try:
             return _verified_rows(
                 lines, start.seed, low, high, with_ids=with_ids, is_cut=len(lines) == limit

@@ -14,7 +14,7 @@ from __future__ import annotations
 import sqlite3
 from binascii import hexlify, unhexlify
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import chain
 from operator import attrgetter
@@ -120,7 +120,7 @@ class TopicTable:
         """Delete the rows of `names`, and return them unverified so that `put` can replace them."""
         condition = f"name IN ({','.join('?' * len(names))})"
         rows = {}
-        for line in select_lines(self._database, _SELECT_LINES_SQL.format(condition), *names):
+        for line in select_lines(self._database, _SELECT_LINES_SQL.format(condition), names):
             row = _decode_line(line)
             rows[row.name] = row
             self._ranges[self._index_of(row.name)].checksum -= crc32(line)
@@ -171,7 +171,7 @@ class TopicTable:
         condition = "name >= CAST(? AS TEXT) AND name < CAST(? AS TEXT) ORDER BY name LIMIT ?"
         sql = _SELECT_LINES_SQL.format(condition)
         while True:
-            lines = sorted(select_lines(self._database, sql, start, stop, ROWS_PER_SCAN))
+            lines = sorted(select_lines(self._database, sql, (start, stop, ROWS_PER_SCAN)))
             yield lines
             if len(lines) < ROWS_PER_SCAN:
                 return
@@ -181,7 +181,9 @@ class TopicTable:
             start = last_name + b"\0"
 
 
-def select_lines(database: sqlite3.Connection, sql: str, *parameters: object) -> list[bytes]:
+def select_lines(
+    database: sqlite3.Connection, sql: str, parameters: Sequence[object] | Mapping[str, object] = ()
+) -> list[bytes]:
     """Run a query that joins its rows with `group_concat`, and return them as lines.
 
     Python releases the GIL for each row that it fetches, which is slow beside a busy event loop.
