@@ -23,6 +23,7 @@ def ports(cluster):
 
 async def test_many_tasks_reuse_their_connections(monkeypatch):
     monkeypatch.setattr("replog.client.http_pools.IDLE_TIMEOUT_S", 3600)
+    monkeypatch.setattr("replog.client.http_pools.SURPLUS_IDLE_S", 3600)
     monkeypatch.setattr("tests.support.quiet_server.QuietServer.request_queue_size", 64)
     cluster = FakeCluster(messages=["m1"])
     with served(cluster) as url:
@@ -110,6 +111,7 @@ def test_any_framing_is_read_and_a_closed_connection_is_replaced_without_a_retry
         OK + b"\r\n" + line(1),
         WITH_LENGTH.replace(OK, OK + b"Connection: close\r\n"),
         b"HTTP/1.1 100 Continue\r\n\r\n" + WITH_LENGTH,
+        b"HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </>\r\n\r\n" + CHUNKED,
     ]
     with client_of_raw_server(make_client, *responses) as (client, closed):
         for _ in responses:

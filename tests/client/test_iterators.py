@@ -3,14 +3,15 @@
 import asyncio
 import sys
 from contextlib import aclosing, closing, suppress
-from itertools import count
+from itertools import count, islice
 
 import httpx2
 import pytest
 
 from replog import AsyncClient, Client, ClosedError, TrimmedError, UnreachableError
-from replog.client import backoff, iterators
-from tests.client.fake_cluster import URLS, FakeCluster, messages, refuse, stream
+from replog.client import backoff, connections, iterators, pagination, read_ahead
+from replog.client.background import run_blocking
+from tests.client.fake_cluster import URLS, FakeCluster, line, messages, refuse, stream
 from tests.support.waiting import DEADLINE_S
 
 A, B, C = URLS
@@ -188,3 +189,34 @@ def test_follow_forgets_the_trim_of_one_node_once_another_has_served_it(harness)
     harness.cluster.fail(B, stream(b'{"id":2,"message":"m2"}\n', None))
     with harness.client() as client, closing(client.follow(2)) as entries:
         assert [next(entries).id, next(entries).id] == [2, 3]
+
+
+@pytest.mark.parametrize(
+    ("method", "is_advanced"), [("follow", True), ("follow", False), ("read", False)]
+)
+def test_only_an_unused_iterator_reconnects_and_it_loses_nothing(monkeypatch, method, is_advanced):
+    checks = []
+    monkeypatch.setattr(read_ahead, "STREAMED_PAGE_BYTES", 1000)
+    monkeypatch.setattr(read_ahead, "PAUSE_S_MAX", 3600)
+    monkeypatch.setattr(pagination, "PAGE_ENTRIES_MAX", 100)
+    monkeypatch.setattr(
+        connections,
+        "call_later",
+        lambda loop, delay_s, check: checks.append(check) or (lambda: None),
+    )
+    cluster, retries = FakeCluster(urls=(A,), messages=messages(1000)), []
+    if method == "follow":
+        cluster.fail(
+            A, stream(b"".join(map(line, range(1, 501))), b"".join(map(line, range(501, 1001))))
+        )
+    transport = httpx2.MockTransport(cluster)
+    with Client(A, retry_for=0, on_retry=retries.append, transport=transport) as client:
+        entries = getattr(client, method)(1)
+        received, request_count = list(islice(entries, 110)), len(cluster.requests)
+        for _ in range(2):
+            received.extend(islice(entries, int(is_advanced)))
+            run_blocking(checks.pop()())
+        received.extend(islice(entries, 1000 - len(received)))
+        entries.close()
+    assert [entry.id for entry in received] == list(range(1, 1001))
+    assert (len(cluster.requests) == request_count, retries) == (is_advanced, [])

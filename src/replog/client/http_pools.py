@@ -1,13 +1,12 @@
-"""Send one HTTP request over a pooled connection.
+"""Send one HTTP request over a pooled connection of httpcore2.
 
-httpcore2 speaks HTTP for `AsyncClient`. `Client` uses `http.client`, which takes less CPU time.
-httpcore2's own pool is not used, because that examines every connection for each request, under a
-lock on which a signal handler could deadlock.
+httpcore2's own pool is not used, because that examines every connection for each request.
 """
 
 from __future__ import annotations
 
-import http.client
+import asyncio
+import os
 import ssl
 import time
 from collections import defaultdict, deque
@@ -24,21 +23,27 @@ from collections.abc import (
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from math import inf
+from types import AsyncGeneratorType
 from typing import Protocol, TypeAlias
 
 import httpcore2
 import msgspec
 
+from replog.client.background import call_later
 from replog.client.sockets import AsyncioSocket, BlockingSocket
 
 CHUNK_BYTES = 256 * 1024
 """The chunk size for large request bodies. Each chunk has its own write timeout, so that a slow
 connection can still send a large batch."""
 
-READ_BYTES = 64 * 1024
-
 IDLE_TIMEOUT_S = 5.0
+"""A connection that was idle for longer is not used again."""
+
+IDLE_CONNECTIONS_MAX = 8
+"""How many idle connections to each node a pool keeps for longer than `SURPLUS_IDLE_S`."""
+
+SURPLUS_IDLE_S = 0.5
+"""Closing the surplus at once would make every wave of concurrent requests connect again."""
 
 
 Headers: TypeAlias = list[tuple[bytes, bytes]]
@@ -56,7 +61,10 @@ class HttpRequest(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class HttpResponse:
-    """A response whose body is still unread. The caller must call `aclose`, once."""
+    """A response whose body is still unread. The caller must call `aclose`, once.
+
+    While another thread or task is reading the body, call `release` instead.
+    """
 
     status: int
     headers: Headers
@@ -65,7 +73,7 @@ class HttpResponse:
 
     async def aclose(self) -> None:
         try:
-            if isinstance(self.chunks, AsyncGenerator):
+            if isinstance(self.chunks, AsyncGeneratorType):
                 await self.chunks.aclose()
         finally:
             await self.release()
@@ -75,6 +83,8 @@ class HttpPool(Protocol):
     """Sends requests. The coroutines of a blocking pool never suspend."""
 
     async def send(self, request: HttpRequest) -> HttpResponse: ...
+
+    async def close_idle(self) -> None: ...
 
     async def aclose(self) -> None: ...
 
@@ -88,106 +98,57 @@ def split_body(body: bytes) -> Iterator[bytes]:
     return (body[offset : offset + CHUNK_BYTES] for offset in range(0, len(body), CHUNK_BYTES))
 
 
+def _to_core_request(
+    request: HttpRequest, body: Iterable[bytes] | AsyncIterable[bytes]
+) -> httpcore2.Request:
+    converted = httpcore2.Request(
+        request.method, request.url, content=body, extensions={"timeout": request.timeouts}
+    )
+    converted.headers = request.headers  # The constructor would check each header's type.
+    return converted
+
+
 class AsyncioConnection:
     """One connection of an `AsyncClient`. It connects when it is first used."""
 
-    def __init__(self, tls: ssl.SSLContext) -> None:
-        self._tls = tls
-        self._http: httpcore2.AsyncHTTP11Connection | None = None
-
-    def is_idle(self) -> bool:
-        return self._http is not None and self._http.is_idle()
-
-    def has_expired(self) -> bool:
-        return self._http is not None and self._http.has_expired()
+    def __init__(self, origin: httpcore2.Origin, tls: ssl.SSLContext) -> None:
+        self._tls, self._socket = tls, AsyncioSocket()
+        self.http = httpcore2.AsyncHTTP11Connection(origin, self._socket, IDLE_TIMEOUT_S)
+        self.idle_since = 0.0
 
     async def send(self, request: HttpRequest) -> HttpResponse:
-        if self._http is None:
-            sock, origin = AsyncioSocket(), request.url.origin
-            await sock.connect(origin, self._tls, request.timeouts["connect"])
-            self._http = httpcore2.AsyncHTTP11Connection(origin, sock, IDLE_TIMEOUT_S)
+        if not self.http.is_idle():
+            await self._socket.connect(request.url.origin, self._tls, request.timeouts["connect"])
         body = iterate_async(split_body(request.body))
-        core_request = httpcore2.Request(
-            request.method, request.url, content=body, extensions={"timeout": request.timeouts}
-        )
-        core_request.headers = request.headers  # The constructor would check each header's type.
-        response = await self._http.handle_async_request(core_request)
+        response = await self.http.handle_async_request(_to_core_request(request, body))
         assert isinstance(response.stream, AsyncIterable)
         return HttpResponse(
             response.status, response.headers, aiter(response.stream), response.aclose
         )
 
     async def aclose(self) -> None:
-        if self._http is not None:
-            await self._http.aclose()
+        await self._socket.aclose()
 
 
 class BlockingConnection:
     """One connection of a `Client`. Another thread may close it to interrupt its request."""
 
-    def __init__(self, tls: ssl.SSLContext) -> None:
+    def __init__(self, origin: httpcore2.Origin, tls: ssl.SSLContext) -> None:
         self._tls, self._socket = tls, BlockingSocket()
-        self._http = http.client.HTTPConnection("")  # It gets our socket, and never connects.
-        self._http.set_debuglevel(0)  # A level that is set for the class would print the token.
-        self._idle_since = inf
-
-    def is_idle(self) -> bool:
-        return self._idle_since != inf
-
-    def has_expired(self) -> bool:
-        return time.monotonic() - self._idle_since > IDLE_TIMEOUT_S
+        self.http = httpcore2.HTTP11Connection(origin, self._socket, IDLE_TIMEOUT_S)
+        self.idle_since = 0.0
 
     async def send(self, request: HttpRequest) -> HttpResponse:
-        sock = self._socket
-        if not self.is_idle():
-            sock.connect(request.url.origin, self._tls, request.timeouts["connect"])
-            self._http.sock = sock
-        elif sock.is_readable():  # The server has closed the connection.
-            raise httpcore2.ConnectionNotAvailable
-        self._idle_since, sock.timeout_s = inf, request.timeouts["write"]
-        self._write_request(request)
-        sock.timeout_s = request.timeouts["read"]
-        sock.eof_error = "Server disconnected without sending a response"
-        try:
-            response = self._http.getresponse()
-        except http.client.HTTPException as error:
-            raise httpcore2.RemoteProtocolError("the response is not valid HTTP") from error
-        if response.status < 200:  # The next request would receive the final response.
-            raise httpcore2.RemoteProtocolError(f"unexpected interim response {response.status}")
-        is_framed = response.chunked or response.length is not None
-        sock.eof_error = "the server closed the connection in mid-response" if is_framed else None
-        headers = [
-            (name.encode("latin-1"), value.encode("latin-1").strip())
-            for name, value in response.getheaders()
-        ]
+        if not self.http.is_idle():
+            self._socket.connect(request.url.origin, self._tls, request.timeouts["connect"])
+        response = self.http.handle_request(_to_core_request(request, split_body(request.body)))
 
         async def release() -> None:
             response.close()
 
-        return HttpResponse(response.status, headers, self._read_body(response), release)
-
-    def _write_request(self, request: HttpRequest) -> None:
-        target = request.url.target.decode()
-        try:
-            self._http.putrequest(request.method, target, skip_host=True, skip_accept_encoding=True)
-            for name, value in request.headers:
-                self._http.putheader(name, value)
-        except ValueError:  # Its message quotes the header, which may contain a password.
-            raise httpcore2.LocalProtocolError from None
-        self._http.endheaders()
-        # A server may respond and close before it has read the body. Its response still counts.
-        with suppress(httpcore2.WriteError):
-            for chunk in split_body(request.body):
-                self._socket.sendall(chunk)
-
-    async def _read_body(self, response: http.client.HTTPResponse) -> AsyncGenerator[bytes, None]:
-        try:
-            while chunk := response.read1(READ_BYTES):
-                yield chunk
-        except http.client.HTTPException as error:
-            raise httpcore2.RemoteProtocolError("the response is not valid HTTP") from error
-        if not response.will_close:
-            self._idle_since = time.monotonic()
+        assert isinstance(response.stream, Iterable)
+        chunks = iterate_async(response.stream)
+        return HttpResponse(response.status, response.headers, chunks, release)
 
     async def aclose(self) -> None:
         self._socket.shut_down()
@@ -199,27 +160,31 @@ _Connection: TypeAlias = AsyncioConnection | BlockingConnection
 class ConnectionPool:
     """Gives each request a connection of its own, in constant time.
 
-    There is no limit on connections. Each subscriber holds one, so a limit could leave none for
-    appends. Threads and signal handlers share the pool without a lock, because each operation on
-    its collections is atomic, and whoever removes an idle connection owns it.
+    There is no limit on connections in use. Each subscriber holds one, so a limit could leave none
+    for appends. Threads and signal handlers share the pool without a lock, because each operation
+    on its collections is atomic, and whoever removes an idle connection owns it.
+
+    Args:
+        loop: the event loop of an `AsyncClient`, or None for a `Client`.
     """
 
-    def __init__(self, connection_class: type[_Connection], tls: ssl.SSLContext) -> None:
-        self._connection_class, self._tls = connection_class, tls
+    def __init__(self, loop: asyncio.AbstractEventLoop | None, tls: ssl.SSLContext) -> None:
+        self._loop, self._tls = loop, tls
+        self._connection_class = BlockingConnection if loop is None else AsyncioConnection
         tls.set_alpn_protocols(["http/1.1"])
         self._all: set[_Connection] = set()
         self._idle: defaultdict[tuple[bytes, int | None], deque[_Connection]] = defaultdict(deque)
         """The idle connections to each host and port, oldest first."""
-        self._is_closed = False
+        self._is_closed = self._is_trim_scheduled = False
 
     async def send(self, request: HttpRequest) -> HttpResponse:
-        await self._close_expired()
         idle = self._idle[request.url.host, request.url.port]
         while True:
             try:
                 connection = idle.pop()
             except IndexError:
-                self._all.add(connection := self._connection_class(self._tls))
+                await self._close_oldest(IDLE_TIMEOUT_S, keep=0)  # Other nodes may be gone.
+                self._all.add(connection := self._connection_class(request.url.origin, self._tls))
             try:
                 response = await self._send_over(connection, request)
             except BaseException as error:
@@ -234,7 +199,7 @@ class ConnectionPool:
     async def _send_over(self, connection: _Connection, request: HttpRequest) -> HttpResponse:
         if self._is_closed:
             raise httpcore2.ConnectError("the client is closed")
-        if connection.has_expired():
+        if connection.http.has_expired():
             raise httpcore2.ConnectionNotAvailable
         return await connection.send(request)
 
@@ -247,20 +212,38 @@ class ConnectionPool:
         try:
             await end_response()
         finally:
-            if connection.is_idle() and not self._is_closed:
+            if connection.http.is_idle() and not self._is_closed:
+                connection.idle_since = time.monotonic()
                 idle.append(connection)
+                self._schedule_trim(idle)
             else:
                 await self._discard(connection)
 
-    async def _close_expired(self) -> None:
+    def _schedule_trim(self, idle: deque[_Connection]) -> None:
+        if len(idle) > IDLE_CONNECTIONS_MAX and not self._is_trim_scheduled:
+            self._is_trim_scheduled = True
+            call_later(self._loop, SURPLUS_IDLE_S, partial(self._trim, os.getpid()))
+
+    async def _trim(self, pid: int) -> None:
+        if pid == os.getpid():  # A forked child may inherit the timer.
+            self._is_trim_scheduled = False
+            await self._close_oldest(SURPLUS_IDLE_S, keep=IDLE_CONNECTIONS_MAX)
+            for idle in list(self._idle.values()):
+                self._schedule_trim(idle)
+
+    async def _close_oldest(self, idle_for_s: float, *, keep: int) -> None:
+        deadline = time.monotonic() - idle_for_s
         for idle in list(self._idle.values()):
             with suppress(IndexError):  # Another thread has taken the last one.
-                while idle and idle[0].has_expired():
+                while len(idle) > keep and idle[0].idle_since <= deadline:
                     await self._discard(idle.popleft())
 
     async def _discard(self, connection: _Connection) -> None:
         self._all.discard(connection)
         await connection.aclose()
+
+    async def close_idle(self) -> None:
+        await self._close_oldest(0.0, keep=0)
 
     async def aclose(self) -> None:
         self._is_closed = True

@@ -64,6 +64,9 @@ class AsyncioTransportPool:
         headers, chunks = _decoded_headers(response), response.aiter_bytes()
         return HttpResponse(response.status_code, headers, chunks, response.aclose)
 
+    async def close_idle(self) -> None:
+        """The transport manages its own connections."""
+
     async def aclose(self) -> None:
         await self._transport.aclose()
 
@@ -90,6 +93,9 @@ class BlockingTransportPool:
         if event.endswith((".connect_tcp.complete", ".start_tls.complete")):
             with self._lock:
                 self._sockets.add(info["return_value"].get_extra_info("socket"))
+
+    async def close_idle(self) -> None:
+        """The transport manages its own connections."""
 
     async def aclose(self) -> None:
         with self._lock:

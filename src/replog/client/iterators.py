@@ -7,13 +7,15 @@ loop that continued after a timeout or an error would mistake a part of the log 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Coroutine, Generator, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Generator, Iterator
 from contextlib import aclosing, suppress
 from itertools import chain
 from operator import length_hint
 from types import TracebackType
 from typing import Generic, Self, TypeAlias, TypeVar
+from weakref import WeakMethod
 
+from replog.client.background import caller_activity, run_blocking
 from replog.client.errors import ClosedError
 from replog.client.results import Entry, EntryPage
 
@@ -55,6 +57,7 @@ class _PageBuffer(Generic[T]):
         self._is_loading = False
         self.current: tuple[list[T], Iterator[T]] = [], iter([])
         self.is_finished = False
+        self._is_caller_waiting, self._wait_count = False, 0
 
     async def load(self) -> None:
         """Load the next page. Raises ClosedError if an earlier call did not complete."""
@@ -62,14 +65,33 @@ class _PageBuffer(Generic[T]):
             return
         if not self._is_loading:
             self._is_loading = True
-            async for page in self._pages:  # An event loop that ends closes its generators.
-                if page is None:
-                    await self.close()
-                elif page or (isinstance(page, EntryPage) and page.position is not None):
-                    self.current = page, iter(page)
-                self._is_loading = False
-                return
+            # A strong reference would keep an abandoned iterator from being finalized at once.
+            activity, outer = WeakMethod(self._caller_activity), caller_activity.get()
+            try:
+                caller_activity.set(lambda: (method := activity()) and method())
+                async for page in self._pages:  # An event loop that ends closes its generators.
+                    if page is None:
+                        await self.close()
+                    elif page or (isinstance(page, EntryPage) and page.position is not None):
+                        self.current = page, iter(page)
+                    self._is_loading = False
+                    return
+            finally:
+                caller_activity.set(outer)
         self.raise_unless_finished()
+
+    async def wait_for(self, loading: Awaitable[object]) -> None:
+        """Await `loading` on behalf of the caller, who meanwhile counts as active."""
+        try:
+            self._is_caller_waiting, self._wait_count = True, self._wait_count + 1
+            await loading
+        finally:
+            self._is_caller_waiting = False
+
+    def _caller_activity(self) -> object:
+        if self._is_caller_waiting:
+            return object()
+        return self._wait_count, length_hint(self.current[1])
 
     def raise_unless_finished(self) -> None:
         if self.is_finished:
@@ -131,7 +153,7 @@ class AsyncItems(AsyncGenerator[T, None]):
             task = self._loading = loop.create_task(self._buffer.load(), name="replog-page")
             # asyncio would otherwise log the error of an iteration that its caller has abandoned.
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
-        await asyncio.wait({task})
+        await self._buffer.wait_for(asyncio.wait({task}))
         if self._loading is task:
             self._loading = None
         if not task.cancelled():
@@ -165,18 +187,6 @@ class AsyncReading(_WithCursor, AsyncItems[Entry]):
 # --- threads ------------------------------------------------------------------------------------
 
 
-def run_blocking(coroutine: Coroutine[object, None, T]) -> T:
-    """Run a coroutine of a `Client`. It never suspends, so it finishes in one step."""
-    try:
-        coroutine.send(None)
-    except StopIteration as end:
-        result: T = end.value
-        return result
-    raise AssertionError(
-        "a coroutine of the blocking client was suspended, but no event loop runs it"
-    )
-
-
 def iterate_blocking(pages: AsyncGenerator[L, None]) -> Generator[L, None, None]:
     """Turn an asynchronous iterator of a `Client` into a blocking one."""
 
@@ -198,7 +208,7 @@ def _alternate_loads_and_pages(buffer: _PageBuffer[T]) -> Iterator[Iterator[T]]:
     """
     try:
         while not buffer.is_finished:
-            yield iter(lambda: run_blocking(buffer.load()), None)
+            yield iter(lambda: run_blocking(buffer.wait_for(buffer.load())), None)
             yield buffer.current[1]
     except GeneratorExit:  # The caller has abandoned the iteration.
         run_blocking(buffer.close())

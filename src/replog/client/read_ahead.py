@@ -14,7 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from math import inf
 
-from replog.client.transport import ByteStream, Transport
+from replog.client.transport import ByteStream, Transport, is_closed_locally
 from replog.client.wire import NodeRequest, NodeResponse, Request, TransportFailure
 
 STREAM_PAGES_MAX = 16
@@ -90,6 +90,8 @@ class ReadAhead:
         # Only the node that served the last page is known to be up and to have caught up.
         if call.url == self._last_url and started_at - self._last_page_at <= PAUSE_S_MAX:
             outcome = await self._page_from_stream(call, stream_request)
+        if is_closed_locally(outcome):
+            outcome = None
         if outcome is not None and not _is_page(outcome):
             self._failed_urls.add(call.url)
             if isinstance(outcome, NodeResponse) or clock() - started_at <= QUICK_FAILURE_S_MAX:

@@ -1,17 +1,19 @@
 """The sockets of both clients, which send the head and the body of a request in one write.
 
-The HTTP libraries write them separately, which costs both sides a second system call and TLS
-record. httpcore2's network backends do the I/O, so every failure is one of its exceptions.
+httpcore2 writes them separately, which costs both sides a second system call and TLS record. Every
+failure is one of httpcore2's exceptions.
 """
 
 from __future__ import annotations
 
-import io
+import select
 import socket
 import ssl
-from contextlib import suppress
+import threading
 
 import httpcore2
+
+from replog.client.signals import reraise_if_from_signal_handler
 
 
 def _socket_options() -> list[tuple[int, int, int]]:
@@ -38,9 +40,11 @@ SOCKET_OPTIONS = _socket_options()
 
 def interrupt_socket(sock: socket.socket) -> None:
     """Wake the thread that is blocked on a socket. Only closing the socket would not do that."""
-    with suppress(OSError):  # The socket may already be closed.
+    try:
         # Shut down the raw socket, because a TLS shutdown would block.
         socket.socket.shutdown(sock, socket.SHUT_RDWR)
+    except OSError as error:  # The socket may already be closed.
+        reraise_if_from_signal_handler(error)
 
 
 class _HeadBuffer:
@@ -64,22 +68,25 @@ class _HeadBuffer:
 
 
 class AsyncioSocket(httpcore2.AsyncNetworkStream):
-    """The socket through which httpcore2 writes and reads."""
-
-    _stream: httpcore2.AsyncNetworkStream
+    """The socket of an `AsyncClient`. Another task may close it at any time."""
 
     def __init__(self) -> None:
         self._buffer = _HeadBuffer()
+        self._stream = httpcore2.AsyncNetworkStream()
+        self._is_connected = self._is_closed = False
 
     async def connect(
         self, origin: httpcore2.Origin, tls: ssl.SSLContext, timeout_s: float | None
     ) -> None:
         backend, host = httpcore2.AnyIOBackend(), origin.host.decode()
-        self._stream = await backend.connect_tcp(
-            host, origin.port, timeout_s, socket_options=SOCKET_OPTIONS
-        )
+        self._use(await backend.connect_tcp(host, origin.port, timeout_s, None, SOCKET_OPTIONS))
         if origin.scheme == b"https":
-            self._stream = await self._stream.start_tls(tls, host, timeout_s)
+            self._use(await self._stream.start_tls(tls, host, timeout_s))
+
+    def _use(self, stream: httpcore2.AsyncNetworkStream) -> None:
+        self._stream, self._is_connected = stream, True
+        if self._is_closed:
+            raise httpcore2.ConnectError("the client is closed")
 
     async def write(self, buffer: bytes, timeout: float | None = None) -> None:
         if data := self._buffer.before_write(buffer):
@@ -91,83 +98,128 @@ class AsyncioSocket(httpcore2.AsyncNetworkStream):
         return await self._stream.read(max_bytes, timeout)
 
     async def aclose(self) -> None:
-        await self._stream.aclose()
+        self._is_closed = True
+        if self._is_connected:
+            await self._stream.aclose()
 
     def get_extra_info(self, info: str) -> object:
         return self._stream.get_extra_info(info)
 
 
-class BlockingSocket:
-    """The socket through which `http.client` writes and reads.
+class BlockingSocket(httpcore2.NetworkStream):
+    """The socket of a `Client`. Another thread or a signal handler may shut it down at any time.
 
-    Attributes:
-        timeout_s: the limit for each read and write.
-        eof_error: what the end of the stream would mean now, or None if it may end the response.
-            `http.client` itself would take a response that was cut off for a complete one.
+    httpcore2's own socket cannot be interrupted while it connects, and it takes a signal handler's
+    `OSError` for a failure of the network.
     """
 
-    _stream: httpcore2.NetworkStream
-
     def __init__(self) -> None:
-        self.timeout_s: float | None = None
-        self.eof_error: str | None = None
         self._buffer = _HeadBuffer()
         self._socket: socket.socket | None = None
+        self._using_thread: int | None = None
         self._is_shut_down = False
 
     def connect(
         self, origin: httpcore2.Origin, tls: ssl.SSLContext, timeout_s: float | None
     ) -> None:
-        backend, host = httpcore2.SyncBackend(), origin.host.decode()
-        self._use(backend.connect_tcp(host, origin.port, timeout_s, socket_options=SOCKET_OPTIONS))
-        if origin.scheme == b"https":
-            self._use(self._stream.start_tls(tls, host, timeout_s))
+        host = origin.host.decode()
+        try:
+            self._connect_tcp(host, origin.port, timeout_s)
+            if origin.scheme == b"https":
+                self._socket = secure = tls.wrap_socket(
+                    self._acquire(timeout_s), server_hostname=host, do_handshake_on_connect=False
+                )
+                self._acquire(timeout_s)
+                secure.do_handshake()
+        except OSError as error:
+            raise _translate(error, httpcore2.ConnectTimeout, httpcore2.ConnectError) from error
+        finally:
+            self._release()
 
-    def _use(self, stream: httpcore2.NetworkStream) -> None:
-        self._stream, self._socket = stream, stream.get_extra_info("socket")
-        if self._is_shut_down:  # The client was closed while this thread was connecting.
-            stream.close()
-            raise httpcore2.ConnectError("the client is closed")
+    def _connect_tcp(self, host: str, port: int, timeout_s: float | None) -> None:
+        addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        for number, (family, kind, protocol, _, address) in enumerate(addresses, 1):
+            try:
+                self._socket = socket.socket(family, kind, protocol)
+                for option in SOCKET_OPTIONS:
+                    self._socket.setsockopt(*option)
+                self._acquire(timeout_s).connect(address)
+            except OSError as error:
+                reraise_if_from_signal_handler(error)
+                if number == len(addresses):
+                    raise
+                if self._socket is not None:
+                    self._socket.close()
+            else:
+                return
 
-    def is_readable(self) -> bool:
-        return bool(self._stream.get_extra_info("is_readable"))
+    def _acquire(self, timeout_s: float | None) -> socket.socket:
+        """Return the socket, which stays open until the caller calls `_release`."""
+        self._using_thread = threading.get_ident()
+        if self._is_shut_down or self._socket is None:
+            raise ConnectionAbortedError("the client is closed")
+        if self._socket.gettimeout() != timeout_s:  # Setting it takes a system call.
+            self._socket.settimeout(timeout_s)
+        return self._socket
 
-    def sendall(self, buffer: bytes) -> None:
+    def _release(self) -> None:
+        self._using_thread = None
+        if self._is_shut_down and self._socket is not None:
+            self._socket.close()
+
+    def write(self, buffer: bytes, timeout: float | None = None) -> None:
         if data := self._buffer.before_write(buffer):
-            self._stream.write(data, self.timeout_s)
+            self._send(data, timeout)
 
-    def recv(self, bytes_max: int) -> bytes:
+    def _send(self, data: bytes, timeout_s: float | None) -> None:
+        try:
+            sock, rest = self._acquire(timeout_s), memoryview(data)
+            while rest:  # `sendall` would apply the timeout to all of the data.
+                rest = rest[sock.send(rest) :]
+        except OSError as error:
+            raise _translate(error, httpcore2.WriteTimeout, httpcore2.WriteError) from error
+        finally:
+            self._release()
+
+    def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
         if head := self._buffer.before_read():
-            self._stream.write(head, self.timeout_s)
-        data = self._stream.read(bytes_max, self.timeout_s)
-        if not data and self._is_shut_down:
+            self._send(head, timeout)
+        try:
+            data = self._acquire(timeout).recv(max_bytes)
+        except OSError as error:
+            raise _translate(error, httpcore2.ReadTimeout, httpcore2.ReadError) from error
+        finally:
+            self._release()
+        if not data and self._is_shut_down:  # This must not look like the end of the response.
             raise httpcore2.ReadError("the client is closed")
-        if not data and self.eof_error is not None:
-            raise httpcore2.RemoteProtocolError(self.eof_error)
         return data
 
-    def makefile(self, _mode: str) -> io.BufferedIOBase:
-        return io.BufferedReader(_SocketReader(self))
+    def get_extra_info(self, info: str) -> object:
+        if info != "is_readable":
+            return None
+        if self._socket is None or (descriptor := self._socket.fileno()) < 0:
+            return True
+        if not hasattr(select, "poll"):  # eventlet removes it.
+            return bool(select.select([descriptor], [], [], 0)[0])
+        poll = select.poll()
+        poll.register(descriptor, select.POLLIN)
+        return bool(poll.poll(0))
 
     def close(self) -> None:
-        """Stay open, because `http.client` calls this before it reads the last response's body."""
+        """Leave it to the pool, because httpcore2 also calls this in a forked child."""
 
     def shut_down(self) -> None:
-        """Close the socket, and interrupt the thread that uses it or is still connecting."""
+        """Close the socket, or interrupt another thread that uses it, which then closes it.
+
+        If the socket were closed under that thread, a new file could take over its descriptor.
+        """
         self._is_shut_down = True
         if self._socket is not None:
             interrupt_socket(self._socket)
-            self._socket.close()
+            if self._using_thread in {None, threading.get_ident()}:
+                self._socket.close()
 
 
-class _SocketReader(io.RawIOBase):
-    def __init__(self, sock: BlockingSocket) -> None:
-        self._socket = sock
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, view: memoryview) -> int:  # type: ignore[override]  # as BufferedReader does
-        data = self._socket.recv(len(view))
-        view[: len(data)] = data
-        return len(data)
+def _translate(error: OSError, timeout: type[Exception], failure: type[Exception]) -> Exception:
+    reraise_if_from_signal_handler(error)
+    return (timeout if isinstance(error, TimeoutError) else failure)(error)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol
 
-from replog.client.errors import ClientError
+from replog.client.errors import ClientError, FailureKind
 from replog.client.wire import NodeRequest, NodeResponse, TransportFailure
 
 Fetch = Callable[[NodeRequest], Awaitable[NodeResponse | TransportFailure]]
@@ -27,7 +27,14 @@ class ByteStream(Protocol):
         """Return the next chunk, or empty bytes at the end of the stream."""
         ...
 
-    async def close(self) -> None: ...
+    async def close(self) -> None:
+        """A `read` that is running, or a later one, then fails as `CLOSED_LOCALLY`."""
+        ...
+
+
+def is_closed_locally(outcome: object) -> bool:
+    """Return whether the client itself closed a stream, which is no failure of the node."""
+    return isinstance(outcome, TransportFailure) and outcome.kind is FailureKind.CLOSED_LOCALLY
 
 
 class Transport(Protocol):
