@@ -4,8 +4,8 @@
 
 REPLOG_URL lists the nodes, separated by commas. The default is http://127.0.0.1:8000.
 
-The relay stores its offset in the database, in the same transaction as the parcel. Both are stored
-or neither, even if the relay is killed or two relays run at once.
+The relay stores each entry's checkpoint in the same transaction as the parcel. Both are stored or
+neither, even if the relay is killed or two relays run at once. It refuses a log that was restored.
 """
 
 import os
@@ -18,35 +18,25 @@ from replog import Client, Entry
 SCHEMA = """
 PRAGMA journal_mode = WAL;  -- others can read while it writes
 CREATE TABLE IF NOT EXISTS parcels (number INTEGER PRIMARY KEY, address TEXT);
-CREATE TABLE IF NOT EXISTS place (last_id INTEGER);
-INSERT INTO place SELECT 0 WHERE NOT EXISTS (SELECT * FROM place);
+CREATE TABLE IF NOT EXISTS place AS SELECT '' AS checkpoint;
 """
-
-
-def require_same_log(client: Client, database: sqlite3.Connection) -> None:
-    """Exit if the log was restored, because new entries then reuse the ids of lost ones."""
-    list(latest := client.read(last=1))
-    log = str(latest.place).partition("-")[2]  # The suffix of a cursor names the log.
-    database.execute("CREATE TABLE IF NOT EXISTS source AS SELECT ? AS log", [log])
-    if database.execute("SELECT log FROM source").fetchone() != (log,):
-        sys.exit("The log was restored. Check place.last_id, then drop the table source.")
+ADVANCE = "UPDATE place SET checkpoint = ?1 WHERE checkpoint < ?1"
 
 
 def relay(client: Client, database: sqlite3.Connection) -> None:
     database.executescript(SCHEMA)
-    require_same_log(client, database)
 
     def handle(entry: Entry) -> None:
         with database:  # one transaction
-            moved = database.execute("UPDATE place SET last_id = ?1 WHERE last_id < ?1", [entry.id])
-            if moved.rowcount and entry.message == "paid":
+            is_new = database.execute(ADVANCE, [entry.checkpoint]).rowcount
+            if is_new and entry.message == "paid":
                 database.execute("INSERT INTO parcels (address) VALUES (?)", [entry.topic])
 
-    def offset() -> int:
-        return int(database.execute("SELECT last_id FROM place").fetchone()[0])
+    def checkpoint() -> str:
+        return str(database.execute("SELECT checkpoint FROM place").fetchone()[0])
 
-    print(f"resuming after entry {offset()}; Ctrl-C stops it", flush=True)
-    client.consume("relay", handle, after=offset)
+    print(f"resuming after {checkpoint() or 'no entry'}; Ctrl-C stops it", flush=True)
+    client.consume("relay", handle, after=checkpoint)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import subprocess
 import sys
 import threading
@@ -11,9 +12,10 @@ from datetime import UTC, datetime
 from itertools import count
 
 import httpx2
+import msgspec
 import pytest
 
-from replog import AsyncClient, Client, ClosedError, NotAllowedError, RequestError
+from replog import AsyncClient, Client, ClosedError, NotAllowedError, OtherLogError, RequestError
 from replog.credentials.tokens import add_token
 from tests.support.cluster import S1, S2, ProcessCluster, clean_environment
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -122,6 +124,38 @@ def test_after_that_returns_none_starts_from_the_beginning(client, name):
     for _ in range(2):
         client.consume(name, seen.append, topic=name, after=lambda: None, until_now=True)
     assert [one.message for one in seen] == list("abcabc")
+
+
+def test_after_resumes_from_a_checkpoint_or_its_id(client, name):
+    client.append_many(list("defghijkl"), topic=name)
+    seen = []
+    client.consume(name, seen.append, topic=name, after=lambda: "", until_now=True)
+    checkpoints = [entry.checkpoint for entry in seen]
+    assert checkpoints == sorted(set(checkpoints))
+    for value in (seen[9].checkpoint, seen[9].id):
+        rest = []
+        client.consume(name, rest.append, topic=name, after=lambda v=value: v, until_now=True)
+        assert [entry.message for entry in rest] == ["k", "l"]
+    plain = client.get(seen[0].id, details=True)
+    assert (seen[0], msgspec.json.encode(seen[0])) == (plain, msgspec.json.encode(plain))
+    assert not hasattr(plain, "checkpoint")
+
+
+def test_checkpoint_of_another_log_is_refused_until_it_is_corrected(client, name):
+    first, seen = next(client.read(topic=name)), []
+    checkpoint = f"{first.id:015}-00000000"
+    with pytest.raises(OtherLogError) as raised:
+        client.consume(name, seen.append, topic=name, after=lambda: checkpoint, until_now=True)
+    assert (seen, consumer_state(client, name)) == ([], None)
+    checkpoint = re.search(r"store (\S+)\.", str(raised.value))[1]
+    client.consume(name, seen.append, topic=name, after=lambda: checkpoint, until_now=True)
+    assert [entry.message for entry in seen] == ["b", "c"]
+
+
+@pytest.mark.parametrize("value", ["2", "2-1f3a9c2b", b"", 2.0, True])
+def test_after_refuses_a_value_that_is_neither_a_checkpoint_nor_an_id(client, value):
+    with pytest.raises(TypeError):
+        client.consume("refused", print, after=lambda: value, until_now=True)
 
 
 def test_failed_entries_are_retried_and_dismissed_while_the_consumer_runs(client, name, caplog):

@@ -1,0 +1,68 @@
+"""Checkpoints: the offsets that an exactly-once consumer stores in its own database.
+
+PURE. A checkpoint such as "000000000000042-1f3a9c2b" is the id of the last processed entry and the
+prefix of its log's id. Unlike a cursor, it has a fixed width, so that a database can compare two
+of them as text, and so refuse the work of a process that has lost its lease.
+"""
+
+from __future__ import annotations
+
+import operator
+import re
+from typing import SupportsIndex
+
+from replog.client.errors import OtherLogError
+from replog.client.results import LOG_ID_PREFIX_DIGITS, Entry
+
+_ID_DIGITS = 15
+_CHECKPOINT_PATTERN = re.compile(
+    rf"([0-9]{{{_ID_DIGITS}}})(?:-([0-9a-f]{{{LOG_ID_PREFIX_DIGITS}}}))?"
+)
+
+
+class CheckpointedEntry(Entry, frozen=True, dict=True, gc=True):
+    """An entry with a checkpoint. That is not a field, so the entry is encoded like any other."""
+
+    @property
+    def checkpoint(self) -> str:
+        return vars(self).get("checkpoint") or super().checkpoint
+
+
+def with_checkpoint(entry: Entry, log_id_prefix: str) -> Entry:
+    result = CheckpointedEntry(entry.id, entry.message, entry.topic, entry.time, entry.by)
+    vars(result)["checkpoint"] = _format_checkpoint(entry.id, log_id_prefix)
+    return result
+
+
+def _format_checkpoint(entry_id: int, log_id_prefix: str) -> str:
+    return f"{entry_id:0{_ID_DIGITS}}" + (f"-{log_id_prefix}" if log_id_prefix else "")
+
+
+def parse_offset(value: object, log_id_prefix: str) -> int:
+    """Return the last processed id from a result of `after`, or 0 if there is none.
+
+    Raises:
+        OtherLogError: the value is a checkpoint of another log than `log_id_prefix`.
+        TypeError, ValueError: it is not a checkpoint, an id, "" or None.
+    """
+    if value is None or (isinstance(value, str) and not value):
+        return 0
+    # Other text is refused. A cursor names the next entry, and "42" would sort after every
+    # checkpoint, so with either of them entries would be skipped.
+    if isinstance(value, str) and (match := _CHECKPOINT_PATTERN.fullmatch(value)):
+        if log_id_prefix and match[2] not in {None, log_id_prefix}:
+            raise OtherLogError(
+                f"the checkpoint {value} belongs to another log. After `replog restore`, new "
+                "entries reuse the ids of lost ones. If the restore recovered entry "
+                f"{int(match[1])}, store {_format_checkpoint(int(match[1]), log_id_prefix)}. "
+                "Otherwise, also lower the number to the last id that it recovered"
+            )
+        return int(match[1])
+    if isinstance(value, bool) or not isinstance(value, SupportsIndex):
+        raise TypeError(
+            "the function `after` must return an entry's checkpoint, its id as an int, or None, "
+            f"got {value!r}"
+        )
+    if operator.index(value) < 0:
+        raise ValueError(f"the function `after` must return 0 or more, got {value!r}")
+    return operator.index(value)
