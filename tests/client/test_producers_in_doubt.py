@@ -268,8 +268,15 @@ def test_ctrl_c_interrupts_the_final_flush_and_reports_unsent_messages(monkeypat
         producer = Producer(client, linger=60)
         producer.append("x")
         monkeypatch.setattr(producer, "_wait", interrupted)
-        assert not producer.finish()
-    assert "not known to be stored: 1 (no response yet from http://a or" in capsys.readouterr().err
+        with monkeypatch.context() as at_exit:
+            at_exit.setattr(producers, "_flush_at_exit_registry", producers._FlushAtExitRegistry())
+            producers._flush_at_exit_registry.is_exiting = True
+            assert not producer.finish()
+        with pytest.raises(KeyboardInterrupt):
+            client.close()
+        assert client.connections.is_closed
+    report = "not known to be stored: 1 (no response yet from http://a or"
+    assert capsys.readouterr().err.count(report) == 2
 
 
 def test_closing_the_client_flushes_its_producers():
