@@ -18,9 +18,10 @@ from benchmarks.report import two_digits
 from replog import Client
 from tests.support.cluster import MASTER, Node, call
 
-APPEND_PAIRS = 7
-APPEND_ROUND_S = 3.0
-_WARM_UP_S = 1.0
+APPEND_PAIRS = 5
+APPEND_ROUND_S = 10.0
+_WARM_UP_S = 2.0
+_FIRST_SEGMENT_DEADLINE_S = 120
 _LOG_BYTES_MIN = 400_000_000
 """The build of a smaller log could end during a round of appends."""
 _POLL_S = 0.25
@@ -86,12 +87,16 @@ def _append(node: Node, seconds: float) -> Round:
 def _append_round(directory: Path, *, is_building: bool) -> Round:
     _remove_index(directory)
     with running_node(directory) as node:
+        _append(node, _WARM_UP_S)
         if is_building:
             _start_build(node)
-        _append(node, _WARM_UP_S)
+            # The builder adjusts its pace to the appends after its first segment.
+            deadline = time.monotonic() + _FIRST_SEGMENT_DEADLINE_S
+            while not _metric(node, "field_index_entries") and time.monotonic() < deadline:
+                _append(node, _WARM_UP_S)
         result = _append(node, APPEND_ROUND_S)
-        has_built = (node.data / "index/fields.wanted").exists()
-        if is_building and not (has_built and _metric(node, "field_index_pending_entries")):
+        progress = (_metric(node, f"field_index_{name}") for name in ("entries", "pending_entries"))
+        if is_building and not all(progress):
             raise BenchmarkError(f"no build ran throughout the appends:\n{node.output()}")
         return result
 

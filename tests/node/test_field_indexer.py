@@ -7,9 +7,8 @@ import pytest
 
 from replog.node import field_indexer
 from replog.node.field_indexer import (
-    BESIDE_APPENDS,
-    CATCHING_UP,
     IDLE_AFTER_S,
+    SLOWEST,
     WHILE_IDLE,
     FieldIndexer,
     Pace,
@@ -27,19 +26,29 @@ def test_builder_pauses_until_the_log_has_stopped_growing():
     assert pacer.pace(now=0) is WHILE_IDLE
     pacer.observe(1001, now=1)
     pacer.observe(1001, now=IDLE_AFTER_S)
-    assert pacer.pace(now=IDLE_AFTER_S) is BESIDE_APPENDS
+    assert pacer.pace(now=IDLE_AFTER_S) is SLOWEST
     assert pacer.pace(now=IDLE_AFTER_S + 2) is WHILE_IDLE
 
 
-def test_builder_stops_pausing_while_appends_outrun_it():
-    pacer, paces = Pacer(), []
-    pacer.observe(1000, now=0)
-    pacer.start_run()
-    for visible_id in (1050, 1200, 1250, 1260):
-        pacer.observe(visible_id, now=0)
-        pacer.record_segment(100)
-        paces.append(pacer.pace(now=0))
-    assert paces == [BESIDE_APPENDS, CATCHING_UP, CATCHING_UP, BESIDE_APPENDS]
+@pytest.mark.parametrize(
+    ("appends_per_s", "builder_per_s"),
+    [(10, 2273), (3000, 4000), (6000, 8000), (12_000, 16_000), (50_000, 20_833)],
+)
+def test_builder_speeds_up_until_it_outruns_the_appends_or_reaches_its_limit(
+    appends_per_s, builder_per_s
+):
+    def rate():
+        pace = pacer.pace(now=0)
+        return 25_000 * pace.work_s / (pace.work_s + pace.pause_s)
+
+    pacer = Pacer()
+    pacer.observe(1, now=0)
+    pacer.observe(2, now=0)
+    for _ in range(20):
+        pacer.record_segment(10_000, round(10_000 / rate() * appends_per_s))
+    assert rate() == pytest.approx(builder_per_s, rel=0.01)
+    pacer.record_segment(10_000, 0)
+    assert pacer.pace(now=0) == SLOWEST
 
 
 @pytest.fixture

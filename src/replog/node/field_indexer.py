@@ -29,16 +29,18 @@ class Pace:
     pause_s: float
 
 
-BESIDE_APPENDS: Final = Pace(work_s=0.0001, pause_s=0.001)
-"""The pause is about as long as an append, so that an append meets at most one piece of work."""
-CATCHING_UP: Final = Pace(work_s=0.0002, pause_s=0.0)
 WHILE_IDLE: Final = Pace(work_s=0.0005, pause_s=0.0)
+SLOWEST: Final = Pace(work_s=0.0001, pause_s=0.001)
+"""The pause is about as long as an append, so that an append meets at most one piece of work."""
 
 IDLE_AFTER_S: Final = 10.0
 """The node counts as idle once the log has not grown for this long."""
 
-APPENDED_SHARE_MAX: Final = 0.75
-"""If the log grows at more than this share of the builder's rate, the builder must catch up."""
+APPENDED_SHARE: Final = 0.75
+"""The builder speeds up until the log grows at this share of its rate, so that it catches up."""
+
+SPEEDUP_MAX: Final = 50.0
+"""Pauses first shrink to the length of the work. Then the work grows, up to `WHILE_IDLE`."""
 
 RETRY_INTERVAL_S = 10.0
 
@@ -51,27 +53,25 @@ class Pacer:
     """Chooses the builder's pace from the growth of the log."""
 
     def __init__(self) -> None:
-        self._visible_id = self._run_start_id = self._indexed_entries = 0
-        self._appended_at = -inf
-        self._is_behind = False
+        self._visible_id, self._appended_at = 0, -inf
+        self._speedup, self._beside_appends = 1.0, SLOWEST
+        """`_speedup` is the ratio of work to pauses, relative to that of `SLOWEST`."""
 
     def observe(self, visible_id: int, now: float) -> None:
         if self._visible_id and visible_id != self._visible_id:
             self._appended_at = now
         self._visible_id = visible_id
 
-    def start_run(self) -> None:
-        self._run_start_id, self._indexed_entries, self._is_behind = self._visible_id, 0, False
-
-    def record_segment(self, indexed_entries: int) -> None:
-        self._indexed_entries += indexed_entries
-        appended_entries = self._visible_id - self._run_start_id
-        self._is_behind = appended_entries > APPENDED_SHARE_MAX * self._indexed_entries
+    def record_segment(self, indexed_entries: int, appended_entries: int) -> None:
+        """Adjust the pace to what was appended while one segment was indexed."""
+        speedup = self._speedup * appended_entries / (APPENDED_SHARE * indexed_entries)
+        self._speedup = min(max(1.0, speedup), SPEEDUP_MAX)
+        pause_s = SLOWEST.pause_s / self._speedup
+        stretch = max(1.0, SLOWEST.work_s / pause_s)
+        self._beside_appends = Pace(stretch * SLOWEST.work_s, stretch * pause_s)
 
     def pace(self, now: float) -> Pace:
-        if now - self._appended_at > IDLE_AFTER_S:
-            return WHILE_IDLE
-        return CATCHING_UP if self._is_behind else BESIDE_APPENDS
+        return WHILE_IDLE if now - self._appended_at > IDLE_AFTER_S else self._beside_appends
 
 
 class FieldIndexer:
@@ -134,12 +134,13 @@ class FieldIndexer:
         self._pause_at = monotonic() + pace.work_s
 
     def _build(self) -> None:
-        self._pacer.start_run()
+        watcher = self._commit_watcher
         try:
             while self._has_work():
                 self._pause()
-                if entries := self._index.build_next(self._commit_watcher.visible_id, self._pause):
-                    self._pacer.record_segment(entries)
+                visible_id = watcher.visible_id
+                if entries := self._index.build_next(visible_id, self._pause):
+                    self._pacer.record_segment(entries, watcher.visible_id - visible_id)
                     self._last_error = ""
         except _StoppedError:
             pass
