@@ -1,4 +1,4 @@
-# Three nodes with failover, TLS and shared tokens. See docs/operations/containers.md.
+# Three nodes with failover, TLS and shared tokens. See docs/operations/compose.md.
 x-container: &container
   image: ${IMAGE:-replog}
   pull_policy: never

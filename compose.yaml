@@ -1,4 +1,4 @@
-# Three nodes, each with its own volume, with failover enabled. See docs/operations/containers.md.
+# Three nodes, each with its own volume, with failover enabled. See docs/operations/compose.md.
 # No depends_on between them: a master must start, and serve, while a secondary is down.
 x-node: &node
   build: .

@@ -1,4 +1,4 @@
-"""The secure clusters of docs/operations/containers.md, set up with the commands that it prints."""
+"""The secure clusters in containers, set up with the commands that the manual prints."""
 
 import json
 import re
@@ -25,7 +25,8 @@ from tests.support.containers import ROOT, compose_commands, docker
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
 
-steps = partial(read_steps, (ROOT / "docs/operations/containers.md").read_text())
+steps = partial(read_steps, (ROOT / "docs/operations/compose.md").read_text())
+kubernetes_steps = partial(read_steps, (ROOT / "docs/operations/containers.md").read_text())
 
 
 def shell(directory, script, **variables):
@@ -252,24 +253,25 @@ def pods(image, network, cleanup, tmp_path):
 
 
 def test_pods_form_a_secure_cluster_and_scale_up(pods, tmp_path):
-    def run(script, **variables):
+    def run(script):
         script = script.replace("kubectl exec replog-0 --", f"docker exec {pods.name(0)}")
         program = f'replog() {{ {shlex.quote(sys.executable)} -m replog "$@"; }}\n'
-        return shell(tmp_path, program + script, **variables)
+        return shell(tmp_path, program + script)
 
-    run(steps("Deploy on Kubernetes")[1])
+    run(kubernetes_steps("Deploy on Kubernetes")[1])
     tls = ssl.create_default_context(cafile=tmp_path / "replog-ca.pem")
-    for number in range(4):
+    for number in range(3):
         container = pods.start(tmp_path / "kubernetes.yaml", "cluster.secret", number)
     for number in range(3):
         pods.wait_for(container["readinessProbe"], number, tls=tls)
-    run(steps("Deploy on Kubernetes")[3])
+    run(kubernetes_steps("Deploy on Kubernetes")[3])
 
-    pods.wait_for(container["livenessProbe"], 3, tls=tls)
-    add = steps("Scale up or down")[1].splitlines()[1]
-    admin = read_environment(tmp_path / "admin.env")
-    run(add.replace("localhost:8000", f"localhost:{pods.port(1)}"), **admin)
+    pods.start(tmp_path / "kubernetes.yaml", "cluster.secret", 3)
+    run(kubernetes_steps("Scale up or down")[1].splitlines()[1].removesuffix("&&"))
+    pods.wait_for(container["startupProbe"], 3, tls=tls)
     pods.wait_for(container["readinessProbe"], 3, tls=tls)
+    doctor = kubernetes_steps("Check the cluster")[1]
+    wait_until(lambda: "4 nodes, one log" in run(f"{doctor.strip()} || true"), "doctor is clean")
 
     append = "replog append hello -w all --url https://replog:8000"
     assert run(f"docker exec --env-file admin.env {pods.name(1)} {append}") == "1\n"
@@ -288,6 +290,7 @@ def test_pods_of_the_earlier_manifest_work_and_the_current_one_refuses_their_vol
 
     docker("rm", "--force", pods.name(2))
     python = shlex.quote(sys.executable)
-    shell(tmp_path, steps("Deploy on Kubernetes")[1].replace("replog ", f"{python} -m replog "))
+    script = kubernetes_steps("Deploy on Kubernetes")[1]
+    shell(tmp_path, script.replace("replog ", f"{python} -m replog "))
     pods.start(tmp_path / "kubernetes.yaml", "cluster.secret", 2)
     wait_until(lambda: "/data belongs to another node" in pods.logs(2), "the pod refuses to start")

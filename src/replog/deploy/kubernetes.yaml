@@ -25,9 +25,12 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
+        # No machine may hold a majority. With fewer than three machines, delete `minDomains`.
         - maxSkew: 1
+          minDomains: 3
           topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor # else a tainted machine counts as empty, and blocks a fourth pod
           labelSelector:
             matchLabels: {app: replog}
       containers:
@@ -35,6 +38,7 @@ spec:
           image: replog
           imagePullPolicy: IfNotPresent
           # A pod joins if its volume is new. Its DNS name can take a while to appear.
+          # The file `take-over` makes one start continue from this volume alone.
           command:
             - sh
             - -ec
@@ -45,6 +49,7 @@ spec:
                 case $POD in *-[012]) new= ;; *) new=--new ;; esac
                 replog join "$name" $new --dir /data </etc/replog/cluster.secret
               fi
+              if rm /data/take-over 2>/dev/null; then export REPLOG_ROLE=master REPLOG_TAKE_OVER=true; fi
               exec replog serve --config /data/node.toml
           env:
             - name: POD
@@ -61,6 +66,11 @@ spec:
               value: json
           ports:
             - {name: https, containerPort: 8000}
+          startupProbe: # allows 30 minutes for the DNS name, and for opening a large log
+            httpGet: {path: /livez, port: https, scheme: HTTPS}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 900
           livenessProbe:
             httpGet: {path: /livez, port: https, scheme: HTTPS}
             periodSeconds: 10
