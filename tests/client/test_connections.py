@@ -5,12 +5,15 @@ import gzip
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from threading import Semaphore
+from threading import Event, Semaphore
 
 import httpx2
 import pytest
 
 from replog import AsyncClient, Client, ClosedError, TooLargeError, UnreachableError
+from replog.client.background import run_blocking
+from replog.client.transport import is_closed_locally
+from replog.client.wire import NodeRequest, stream_request
 from tests.client.both_clients import with_known_cluster
 from tests.client.fake_cluster import URLS, FakeCluster, Stream, line
 from tests.client.fake_server import PORT, served
@@ -49,6 +52,31 @@ def test_proxy_may_compress_a_response_and_set_a_cookie(harness):
         assert client.get(1).message == "m1"
         client.append("m1")
     assert harness.cluster.requests[-1].headers["cookie"] == "route=1"
+
+
+def test_stream_with_a_cookie_can_be_closed_while_another_thread_reads_it():
+    is_reading, is_closed = Event(), Event()
+
+    def wait_until_closed():
+        is_reading.set()
+        is_closed.wait(DEADLINE_S)
+        yield b""
+
+    body = Stream(wait_until_closed(), is_closed.set)
+    response = httpx2.Response(200, headers={"Set-Cookie": "route=1"}, stream=body)
+    with (
+        Client(URLS[0], transport=httpx2.MockTransport(lambda _: response)) as client,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        call = NodeRequest(URLS[0], stream_request({}), DEADLINE_S)
+        stream = run_blocking(client.calls.retrier.transport.open(call))
+        reading = thread.submit(run_blocking, stream.read())
+        assert is_reading.wait(DEADLINE_S)
+        try:
+            run_blocking(stream.close())
+        finally:
+            is_closed.set()
+        assert is_closed_locally(reading.result(DEADLINE_S))
 
 
 def test_own_transport_may_read_the_response_first(harness):
