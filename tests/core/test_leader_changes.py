@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from copy import deepcopy
 
 import pytest
 
@@ -284,15 +283,3 @@ def test_old_and_new_leader_log_the_cause(logged, fault, cause, old_leader_says)
     assert elections(world) == {cause: 1}
     assert cause.description in logged[LogEvent.ELECTED]
     assert old_leader_says in logged[LogEvent.STEPPED_DOWN]
-
-
-def test_copy_of_the_master_is_not_dialled_during_a_raised_election_timeout() -> None:
-    world = cluster(election_timeouts_s=(10.0,) * 3)
-    world.add("copy")
-    world.nodes["copy"].disk = deepcopy(world.nodes["a"].disk)
-    world.nodes["copy"].timeouts = derive_timeouts(10.0)
-    append(world)  # The copy is now stale, so it cannot win an election itself.
-    world.start("copy")
-    world.run(30.0)
-    close_links(world, 40.0)
-    assert "copy" not in {r.peer_url for name in "bc" for r in world.nodes[name].core.remotes}

@@ -104,6 +104,26 @@ def test_doctor_gives_the_command_that_adds_a_moved_secondary(cluster: JoinedClu
     cluster.wait_healthy()
 
 
+def test_doctor_names_the_remedy_if_the_majority_needs_a_moved_node(cluster: JoinedCluster) -> None:
+    [url] = [row["url"] for row in members(cluster, "a") if row["master"]]
+    master, moved, down = sorted(cluster.node.values(), key=lambda node: node.url != url)
+    moved.end(signal.SIGKILL)
+    append(cluster, master.name, "the moved node lacks this", w="majority")
+    down.end(signal.SIGKILL)
+    change_port(moved, *free_ports(1))
+    moved.start()
+    for url in (master.url, moved.url):
+        wait_until(
+            lambda url=url: "--secondary NEW_URL" in cluster.run("doctor", "--url", url).stdout,
+            f"doctor names the remedy at {url}",
+            explain=cluster.explain,
+        )
+    master.end(signal.SIGTERM)
+    master.start("--role", "master", "--secondary", moved.url)
+    cluster.wait_live(master.name)
+    append(cluster, master.name, "moved", w="majority")
+
+
 def test_all_nodes_move_at_once(cluster: JoinedCluster) -> None:
     nodes = list(cluster.node.values())
     for node, port in zip(nodes, free_ports(3), strict=True):

@@ -64,10 +64,9 @@ class Remote:
         peer_url: its address for other nodes.
         link: the open outbound link, if any.
         hello: its first message on that link; None until it arrives.
-        opened_at: when the link was opened.
         last_contact_at: when the link was opened or last received anything.
         is_joining: an operator is adding it, and it is not a member yet.
-        is_seed: its URL is configured or announced but not listed; a member may have moved there.
+        is_seed: it is configured but not a member; a member may have moved to its address.
         is_removed: it is no longer dialled.
     """
 
@@ -75,7 +74,6 @@ class Remote:
     peer_url: str
     link: LinkId | None = None
     hello: Hello | None = None
-    opened_at: Tick = Tick(0)
     last_contact_at: Tick = Tick(0)
     is_joining: bool = False
     is_seed: bool = False
