@@ -49,10 +49,15 @@ def test_members_prints_a_row_per_node(node):
     assert [line.split("\t") for line in result.stdout.splitlines()] == [
         ["NODE", "ROLE", "VOTE", "HEALTH", "LAG"],
         ["http://a", "master", "voter", "healthy", "0"],
-        ["http://b", "secondary", "copy", "healthy", "12"],
+        ["http://b", "secondary", "non-voter", "healthy", "12"],
         ["http://c", "secondary", "voter", "healthy", "-"],
     ]
     assert "with two voters" in result.stderr
+
+
+def test_raw_output_keeps_its_word_for_a_non_voter(node):
+    node.responses = [nodes(row("http://a", master=True), row("http://b", vote=False))]
+    assert "http://b\tsecondary\tcopy\t" in node.run("members", "-o", "raw").stdout
 
 
 def test_members_skips_an_empty_member_while_there_is_no_master(node):
