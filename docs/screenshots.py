@@ -114,8 +114,9 @@ def main(port: int) -> None:
         with cluster(port, data_dir, "--fresh", "--failover", "new") as url:
             page = browser.new_page(viewport=SIZE, color_scheme="light")
             page.goto(f"{url}/console")
-            take_orders(url, 25)
+            take_orders(url, 20)
             page.reload()  # which sorts the topics
+            take_orders(url, 5)  # A page that is still loading would delay the append's response.
             page.press("#message", "Enter")
             take_orders(url, 3)
             expect(page.locator("#health")).to_contain_text("The cluster is healthy")

@@ -82,7 +82,7 @@ def test_replace_a_damaged_node_json(tmp_path, failover):
             system.a.run("mv /var/lib/replog /var/lib/replog-old")
             replace_disk(system, system.a)
         else:
-            steps = system.procedure(PAGE, "The master's disk is lost")
+            steps = system.procedure("fixed-master.md", "The master's disk is lost")
             steps.run(1, on=system.a)
             steps.run(2, on=system.a)
             restart_node(system, system.a)

@@ -1,4 +1,4 @@
-"""The procedures of docs/operations/security.md and token-files.md."""
+"""The procedures of docs/operations/security.md, and giving up shared tokens for a rollback."""
 
 import json
 import re
@@ -21,7 +21,6 @@ from tests.support.certificates import Authority
 from tests.support.waiting import wait_until
 
 PAGE = "security.md"
-FILES_PAGE = "token-files.md"
 JOINED_TOKEN_FILE = "/var/lib/replog-secrets/tokens"
 pytestmark = pytest.mark.parametrize("failover", [True, False], ids=["failover", "fixed-master"])
 
@@ -68,7 +67,7 @@ def switch_tokens(system: System, tokens: Mapping[str, str]) -> None:
 
 @contextmanager
 def editing_token_file(system: System, file: str) -> Iterator[None]:
-    steps = system.procedure(FILES_PAGE, "Edit the token file")
+    steps = system.procedure(PAGE, "Edit the token file")
     steps.run(1, FILE=system.a.path(file))
     yield
     for machine in system.nodes:
@@ -90,7 +89,7 @@ def replace_machine(system: System, machine: Machine) -> None:
 
 def rotate_node_token(system: System) -> None:
     old_token = json.loads((system.workstation.home / "cluster.secret").read_text())["node_token"]
-    steps = system.procedure(FILES_PAGE, "Rotate the nodes' token")
+    steps = system.procedure(PAGE, "Rotate the nodes' token")
     for number in (1, 2, 3):
         with editing_token_file(system, JOINED_TOKEN_FILE):
             steps.run(number)
@@ -223,7 +222,7 @@ def test_retire_a_machine(tmp_path, failover):
 
 def test_stop_using_shared_tokens(tmp_path, failover):
     with System(tmp_path, failover=failover) as system:
-        steps = system.procedure(FILES_PAGE, "Stop using `replog tokens`")
+        steps = system.procedure("upgrade.md", "Roll back to 1.0.0")
         shared_token = token_of(system, "admin")
         with editing_token_file(system, JOINED_TOKEN_FILE):
             tokens = create_file_tokens(system, steps, 1)
@@ -256,7 +255,7 @@ def test_renew_your_own_certificate(tmp_path, failover):
 
 def test_rotate_a_token_in_the_file(tmp_path, failover):
     with System(tmp_path, failover=failover, deployment=PreviousDeployment()) as system:
-        steps = system.procedure(FILES_PAGE, "Rotate a client's token in the file")
+        steps = system.procedure(PAGE, "Rotate a client's token in the file")
         name, roles = system.consumer.name, system.consumer.roles
         old_token = token_of(system, name)
         with editing_token_file(system, TOKEN_FILE):
@@ -271,7 +270,7 @@ def test_rotate_a_token_in_the_file(tmp_path, failover):
 def test_enable_authentication(tmp_path, failover):
     deployment = PreviousDeployment(has_tokens=False)
     with System(tmp_path, failover=failover, deployment=deployment) as system:
-        steps = system.procedure(FILES_PAGE, "Enable authentication without downtime")
+        steps = system.procedure(PAGE, "Enable authentication without downtime")
         old_token = token_of(system, "admin")
         steps.run(1)
         switch_tokens(system, create_file_tokens(system, steps, 2))
@@ -287,7 +286,7 @@ def test_enable_authentication(tmp_path, failover):
 
 def test_start_using_shared_tokens(tmp_path, failover):
     with System(tmp_path, failover=failover, deployment=PreviousDeployment()) as system:
-        steps = system.procedure(FILES_PAGE, "Start using `replog tokens`")
+        steps = system.procedure(PAGE, "Start using `replog tokens`")
         for machine in master_last(system):
             steps.run(1, on=machine)
             steps.run(2, on=machine)

@@ -231,15 +231,12 @@ def test_records_survive_a_master_with_lower_limits_than_the_forwarding_node():
     assert stored == [*"abcdefghi"]
 
 
-def test_documented_request_of_fluent_bit_is_stored(urls):
-    """Debian has no Fluent Bit, so this sends what its manual describes for these settings."""
-    output = dict(line.split(maxsplit=1) for line in settings("ini", urls).splitlines()[1:])
-    assert (output["name"], output["format"]) == ("http", "json_lines")
+def test_json_lines_with_basic_authentication_are_stored(urls):
     records = [{"date": 1700000000.123456, "log": text} for text in ("one", "two")]
     body = "".join(f"{json.dumps(record)}\n" for record in records).encode()
-    credentials = b64encode(f"{output['http_user']}:{output['http_passwd']}".encode()).decode()
+    credentials = b64encode(f"any-user:{TOKENS['shipper']}".encode()).decode()
     headers = {"Authorization": f"Basic {credentials}", "Content-Type": "application/x-ndjson"}
-    post = urllib.request.Request(urls[0] + output["uri"], body, headers)
+    post = urllib.request.Request(f"{urls[0]}/ingest/containers", body, headers)
     OPENER.open(post, timeout=DEADLINE_S).close()
     assert wait_for_records(urls, "containers", 2) == records
 

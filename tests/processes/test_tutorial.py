@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 
 from replog.testing import free_ports
+from tests.drills.manual import read_steps
 from tests.project.source import ROOT
 from tests.support.cluster import ProcessCluster, call, clean_environment
 from tests.support.documented_output import matches_documented
@@ -31,6 +32,7 @@ from tests.support.waiting import wait_until
 README = (ROOT / "README.md").read_text()
 TUTORIAL = (ROOT / "docs/tutorial.md").read_text()
 TOPICS = (ROOT / "docs/guides/topics.md").read_text()
+EVENTS = (ROOT / "docs/guides/events.md").read_text()
 CONSUMERS = (ROOT / "docs/guides/consumers.md").read_text()
 TEACHING = (ROOT / "docs/guides/teaching.md").read_text()
 CELL = re.compile(
@@ -169,21 +171,14 @@ def test_tutorial_cells_print_the_documented_output(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@needs("lsof", "curl")
+@needs("curl")
 def test_the_readme_examples_print_what_is_shown(tmp_path: Path) -> None:
-    append, read, delay, kill, *rest = cells(README)
+    append, read = cells(README)
     with (
         up(tmp_path, "--failover", "new") as running,
         closing(Notebook(running.urls, tmp_path, running.output)) as terminal,
     ):
         assert_prints_documented_output(terminal, [append, read])
-        output = terminal.run(delay)
-        assert matches_documented(output, delay.output.replace("took 2.0…", "took …")), output
-        assert float(re.findall(r"took (\S+) s", output)[0]) >= 1.9
-        assert_prints_documented_output(terminal, [kill])
-        rejoined = f"{running.urls[1]}/logs/3/acks?w=all&wait=60"
-        assert call("GET", rejoined).json()["met"], running.output()
-        assert_prints_documented_output(terminal, rest)
 
 
 @pytest.mark.slow
@@ -210,11 +205,34 @@ def test_basic_system_of_the_readme_waits_for_all_nodes_and_logs_it(tmp_path: Pa
 
 @pytest.mark.slow
 @needs("curl")
-def test_topics_guide_cells_print_the_documented_output(tmp_path: Path) -> None:
+@pytest.mark.parametrize("guide", [TOPICS, EVENTS], ids=["topics", "events"])
+def test_guide_cells_print_the_documented_output(tmp_path: Path, guide: str) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all().wait_voting()
         with closing(Notebook(cluster.urls, tmp_path, cluster.explain)) as terminal:
-            assert_prints_documented_output(terminal, cells(TOPICS))
+            assert_prints_documented_output(terminal, cells(guide))
+
+
+@pytest.mark.slow
+@needs("lsof")
+def test_secure_cluster_on_one_computer_accepts_an_append(tmp_path: Path) -> None:
+    page = (ROOT / "docs/operations/security.md").read_text()
+    commands = read_steps(page, "Try it on one computer")[1]
+    [stop] = re.findall(r"To stop the nodes, run `(.*)`", page)
+    first = port_for_up()
+    commands = re.sub(r"800([012])", lambda port: str(first + int(port[1])), commands)
+    commands = commands.replace("800$n", f"$(({first} + n))")
+    script = f"""replog() {{ {sys.executable} -m replog "$@"; }}\ntrap '{stop}; wait' EXIT\n"""
+    done = subprocess.run(
+        ["sh", "-c", script + commands],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        env=clean_environment(),
+        timeout=CELL_TIMEOUT_S,
+        check=False,
+    )
+    assert (done.returncode, done.stdout.splitlines()[-1]) == (0, "1"), done.stderr
 
 
 @pytest.mark.slow
@@ -228,7 +246,7 @@ def test_consumer_guide_prints_what_it_shows(tmp_path: Path, monkeypatch) -> Non
 
 
 def test_every_code_fence_is_a_cell_and_python_cells_come_last() -> None:
-    for text in (TUTORIAL, TOPICS, CONSUMERS):
+    for text in (TUTORIAL, TOPICS, EVENTS, CONSUMERS):
         blocks = sum(2 if cell.output else 1 for cell in cells(text))
         assert blocks
         assert text.count("```") == 2 * blocks
