@@ -227,11 +227,10 @@ class FakeCluster:
         name = request.url.path.rpartition("/")[2]
         if name == "topics":
             return self._list_topics(request)
-        topic = query.get("topic")
-        if int(name if name.isdigit() else query.get("from", first_id)) < first_id:
+        topic, first = query.get("topic"), int(query.get("from", str(first_id)).partition("-")[0])
+        if (int(name) if name.isdigit() else first) < first_id:
             return problem("trimmed", first=first_id)
         if name == "stream":
-            first = int(query["from"])
             chunks = [b"\n"]
             chunks += [self._line(id_, topic) for id_ in self._ids(first, committed, topic)]
             return stream(*chunks)(self, request)
@@ -239,7 +238,7 @@ class FakeCluster:
             if int(name) > committed:
                 return problem("unknown-id", committed=committed)
             return httpx2.Response(200, headers=headers, content=self._line(int(name)))
-        ids = self._ids(int(query.get("from", first_id)), committed, topic)
+        ids = self._ids(first, committed, topic)
         ids = ids[-int(query["last"]) :] if "last" in query else ids
         limit = int(query.get("limit", "1000"))
         if len(ids) > limit > 0:

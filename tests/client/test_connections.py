@@ -79,6 +79,24 @@ def test_stream_with_a_cookie_can_be_closed_while_another_thread_reads_it():
         assert is_closed_locally(reading.result(DEADLINE_S))
 
 
+@pytest.mark.parametrize("urls", [[], ["http://a"], ["http://a", "https://b"]])
+def test_closing_the_client_closes_its_transport_once(make_client, urls):
+    class Transport(httpx2.MockTransport):
+        close_count = 0
+
+        def close(self):
+            self.close_count += 1
+
+        async def aclose(self):
+            self.close()
+
+    transport = Transport(FakeCluster(urls=()))
+    with make_client(urls or URLS, transport=transport) as client:
+        if urls:
+            client.status()
+    assert transport.close_count == 1
+
+
 def test_own_transport_may_read_the_response_first(harness):
     def read_and_return(cluster, request):
         body = Stream(iter([gzip.compress(line(1))]), lambda: None)

@@ -9,7 +9,7 @@ import httpx2
 import pytest
 
 from replog import AsyncClient, Client, ClosedError, TrimmedError, UnreachableError
-from replog.client import backoff, connections, iterators, pagination, read_ahead
+from replog.client import background, backoff, connections, iterators, pagination, read_ahead
 from replog.client.background import run_blocking
 from tests.client.fake_cluster import URLS, FakeCluster, line, messages, refuse, stream
 from tests.support.waiting import DEADLINE_S
@@ -191,20 +191,42 @@ def test_follow_forgets_the_trim_of_one_node_once_another_has_served_it(harness)
         assert [next(entries).id, next(entries).id] == [2, 3]
 
 
+# --- pauses ---------------------------------------------------------------------------------------
+
+LOG_ID = "1f3a9c2b"
+
+
+@pytest.fixture
+def tick(monkeypatch):
+    """Return a function that runs a `Client`'s timers, and returns the new ones."""
+    due = {}
+
+    def call_later(loop, delay_s, work):
+        due[key := object()] = work
+        return lambda: due.pop(key, None)
+
+    def run(times=1):
+        for _ in range(times):
+            for key in list(due):
+                if work := due.pop(key, None):
+                    run_blocking(work())
+        return list(due.values())
+
+    monkeypatch.setattr(connections, "call_later", call_later)
+    monkeypatch.setattr(background, "call_later", call_later)
+    return run
+
+
 @pytest.mark.parametrize(
     ("method", "is_advanced"), [("follow", True), ("follow", False), ("read", False)]
 )
-def test_only_an_unused_iterator_reconnects_and_it_loses_nothing(monkeypatch, method, is_advanced):
-    checks = []
+def test_only_an_unused_iterator_reconnects_and_loses_nothing(
+    monkeypatch, tick, method, is_advanced
+):
     monkeypatch.setattr(read_ahead, "STREAMED_PAGE_BYTES", 1000)
     monkeypatch.setattr(read_ahead, "PAUSE_S_MAX", 3600)
     monkeypatch.setattr(pagination, "PAGE_ENTRIES_MAX", 100)
-    monkeypatch.setattr(
-        connections,
-        "call_later",
-        lambda loop, delay_s, check: checks.append(check) or (lambda: None),
-    )
-    cluster, retries = FakeCluster(urls=(A,), messages=messages(1000)), []
+    cluster, retries = FakeCluster(urls=(A,), messages=messages(1000), log_ids={A: LOG_ID}), []
     if method == "follow":
         cluster.fail(
             A, stream(b"".join(map(line, range(1, 501))), b"".join(map(line, range(501, 1001))))
@@ -213,10 +235,80 @@ def test_only_an_unused_iterator_reconnects_and_it_loses_nothing(monkeypatch, me
     with Client(A, retry_for=0, on_retry=retries.append, transport=transport) as client:
         entries = getattr(client, method)(1)
         received, request_count = list(islice(entries, 110)), len(cluster.requests)
-        for _ in range(2):
+        for _ in range(3):
             received.extend(islice(entries, int(is_advanced)))
-            run_blocking(checks.pop()())
+            tick()
         received.extend(islice(entries, 1000 - len(received)))
         entries.close()
     assert [entry.id for entry in received] == list(range(1, 1001))
     assert (len(cluster.requests) == request_count, retries) == (is_advanced, [])
+
+
+@pytest.fixture
+def paused(tick):
+    """Yield a cluster, its client, and a `follow` that has returned entry 1 and holds a stream."""
+    cluster, retries = FakeCluster(messages=messages(1), log_ids=dict.fromkeys(URLS, LOG_ID)), []
+    cluster.fail(A, stream(line(1), line(2)))
+    with Client(URLS, on_retry=retries.append, transport=httpx2.MockTransport(cluster)) as client:
+        client.calls.nodes.record_read_success(A)
+        with closing(client.follow(1, retry_for=0)) as entries:
+            assert (next(entries).id, cluster.open_streams) == (1, 1)
+            yield cluster, client, entries
+    assert retries == []
+
+
+def trim(cluster, first_id):
+    cluster.first_ids = dict.fromkeys(URLS, first_id)
+
+
+def test_paused_follow_fetches_a_bounded_backlog_and_skips_nothing_after_it(
+    paused, tick, monkeypatch
+):
+    monkeypatch.setattr(pagination, "BACKLOG_BYTES_MAX", 1000)
+    cluster, _, entries = paused
+    cluster.messages = messages(300)
+    tick(3)
+    request_count = len(cluster.requests)
+    tick(3)
+    assert (cluster.open_streams, len(cluster.requests)) == (0, request_count)
+    trim(cluster, 200)
+    assert [entry.id for entry in islice(entries, 5)] == [2, 3, 4, 5, 6]
+    assert entries.place == f"7-{LOG_ID}"
+    with pytest.raises(TrimmedError):
+        next(entries)
+
+
+def test_paused_follow_keeps_polling_through_an_outage_and_while_its_backlog_is_read(paused, tick):
+    cluster, _, entries = paused
+    cluster.always = dict.fromkeys(URLS, refuse)
+    tick(4)
+    assert cluster.open_streams == 0
+    del cluster.always[B]
+    for last_id in (2, 3):
+        cluster.messages = messages(last_id)
+        tick()
+        trim(cluster, last_id + 1)
+        assert next(entries).id == last_id
+
+
+@pytest.mark.parametrize("is_resumed", [True, False])
+def test_stream_that_a_trim_has_passed_stays_open_for_a_limited_time(paused, tick, is_resumed):
+    cluster, _, entries = paused
+    cluster.messages = messages(5)
+    trim(cluster, 4)
+    tick(connections.UNUSED_CHECKS_MAX)
+    if is_resumed:
+        assert next(entries).id == 2
+    else:
+        assert (tick(), cluster.open_streams) == ([], 0)
+        with pytest.raises(TrimmedError):
+            next(entries)
+
+
+@pytest.mark.parametrize("closed", ["iterator", "client"])
+def test_polling_ends_with_its_iterator_or_client(paused, tick, closed):
+    cluster, client, entries = paused
+    assert tick(4)
+    (client if closed == "client" else entries).close()
+    request_count = len(cluster.requests)
+    assert (tick(), len(cluster.requests)) == ([], request_count)

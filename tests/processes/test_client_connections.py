@@ -11,19 +11,22 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
-from itertools import count
+from itertools import count, islice
 
 import anyio
 import httpx2
 import pytest
 
-from replog import AsyncClient, Client, ClosedError
+from replog import AsyncClient, Client, ClosedError, TrimmedError
+from replog.client.background import Poller
+from replog.client.connections import Connections
 from replog.client.http_pools import IDLE_CONNECTIONS_MAX
 from replog.credentials.tokens import add_token
 from replog.testing import free_ports
 from tests.project.source import ROOT
 from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, ProcessCluster, call, clean_environment, responds
+from tests.support.patched import patch
 from tests.support.waiting import DEADLINE_S, wait_until
 
 
@@ -50,6 +53,8 @@ def cluster(tmp_path_factory):
 @pytest.fixture(autouse=True)
 def without_garbage_collector(monkeypatch):
     monkeypatch.setattr("replog.client.connections.UNUSED_STREAM_CHECK_S", 0.05)
+    monkeypatch.setattr("replog.client.connections.UNUSED_CHECKS_MAX", 1_000_000)
+    monkeypatch.setattr("replog.client.background.POLL_INTERVAL_S", 0.05)
     gc.disable()
     yield
     gc.enable()
@@ -109,18 +114,28 @@ def test_service_keeps_few_connections_after_a_burst(service, route):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("route", ["events", "events-of-own-client", "events-of-thread"])
-def test_service_releases_the_streams_of_callers_that_disconnect(cluster, service, route):
+@pytest.mark.parametrize(
+    ("route", "query"),
+    [
+        ("events", ""),
+        ("events", "topic=news"),
+        ("events-of-own-client", "contains=x"),
+        ("events-of-thread", ""),
+        ("events-of-thread", "contains=x"),
+    ],
+)
+def test_service_releases_the_streams_of_callers_that_disconnect(cluster, service, route, query):
+    url = f"{service}/{route}?{query}"
     limit = sockets_of(service) + (0 if "own" in route else IDLE_CONNECTIONS_MAX)
     with Client(cluster.urls, **cluster.login) as client, httpx2.Client(trust_env=False) as browser:
         with ExitStack() as responses:
             for _ in range(12):
-                responses.enter_context(browser.stream("GET", f"{service}/{route}", timeout=None))
+                responses.enter_context(browser.stream("GET", url, timeout=None))
             wait_for_subscribers(cluster, 12)
 
         def is_released():
             if "thread" in route:  # Nothing but an entry can wake a waiting thread.
-                client.append("x")
+                client.append("x", topic="news")
             return subscribers(cluster) == 0
 
         wait_until(is_released, "the subscribers are gone")
@@ -153,6 +168,107 @@ async def test_cancelled_wait_releases_the_stream_and_the_iterator_continues(clu
         await client.append("b")
         assert (await anext(entries)).message == "b"
     assert retries == []
+
+
+@pytest.fixture(scope="module")
+def trimming_cluster(tmp_path_factory):
+    with ProcessCluster(tmp_path_factory.mktemp("trimming"), secondaries=0) as cluster:
+        patch(cluster.master, "small_segments")
+        yield cluster.start_all()
+
+
+def trim_after_a_poll(cluster, client, polled_ids):
+    """Append other entries, and trim the log once a paused iterator has polled past them."""
+    last_id = [client.append("-" * 100_000, topic="other").id for _ in range(3)][-1]
+    wait_until(lambda: last_id + 1 in polled_ids, "the iterator has polled")
+    cluster.request(cluster.current_master(), "POST", "/trim", body=f'{{"to":{last_id}}}')
+    wait_until(
+        lambda: all(node.first_id >= last_id - 1 for node in client.status().nodes), "it is trimmed"
+    )
+
+
+@pytest.fixture
+def polled_ids(monkeypatch):
+    """The ids of the cursors from which the clients of this process have read."""
+    ids, fetch = set(), Connections.fetch
+
+    async def record_and_fetch(connections, call):
+        ids.update(map(int, re.findall(r"[?&]from=(\d+)-", call.request.path)))
+        return await fetch(connections, call)
+
+    monkeypatch.setattr(Connections, "fetch", record_and_fetch)
+    return ids
+
+
+FILTERS = [{"topic": "news"}, {"contains": "match"}]
+
+
+@pytest.mark.parametrize("filters", FILTERS)
+def test_paused_follow_releases_its_stream_and_passes_a_trim(trimming_cluster, polled_ids, filters):
+    cluster = trimming_cluster
+    with Client(cluster.urls) as client:
+        first_id = client.append("match 1", topic="news").id
+        entries = client.follow(first_id, details=True, **filters)
+        assert next(entries).message == "match 1"
+        wait_for_subscribers(cluster, 0)
+        client.append("match 2", topic="news")
+        trim_after_a_poll(cluster, client, polled_ids)
+        client.append("match 3", topic="news")
+        received = [(entry.message, entry.topic) for entry in islice(entries, 2)]
+        assert received == [("match 2", "news"), ("match 3", "news")]
+
+
+@pytest.mark.parametrize("filters", FILTERS)
+async def test_follow_passes_a_trim_after_a_cancelled_wait(trimming_cluster, polled_ids, filters):
+    cluster = trimming_cluster
+    async with AsyncClient(cluster.urls) as client:
+        entries = client.follow(**filters)
+        waiting = asyncio.ensure_future(anext(entries))
+        await asyncio.to_thread(wait_for_subscribers, cluster, 1)
+        waiting.cancel()
+        await asyncio.to_thread(wait_for_subscribers, cluster, 0)
+        with Client(cluster.urls) as other:
+            await asyncio.to_thread(trim_after_a_poll, cluster, other, polled_ids)
+        waiting = asyncio.ensure_future(anext(entries))
+        await asyncio.to_thread(wait_for_subscribers, cluster, 1)
+        await client.append("match", topic="news")
+        assert (await waiting).message == "match"
+
+
+@pytest.mark.slow
+def test_paused_follow_passes_a_failover_and_a_trim(tmp_path, polled_ids):
+    with ProcessCluster(tmp_path, failover=True) as cluster:
+        for node in cluster.node.values():
+            patch(node, "small_segments")
+        cluster.start_all().wait_voting()
+        with Client(cluster.urls) as client:
+            entries = client.follow(client.append("first", topic="news").id, topic="news")
+            client.calls.nodes.record_read_success(client.status().master.url)
+            next(entries)
+            cluster.kill(cluster.current_master())
+            trim_after_a_poll(cluster, client, polled_ids)
+            client.append("second", topic="news")
+            assert next(entries).message == "second"
+
+
+async def test_paused_follow_from_id_1_does_not_skip_a_trimmed_match(tmp_path, monkeypatch):
+    polls = []
+    monkeypatch.setattr(Poller, "add", lambda _, poll: polls.append(poll))
+    with ProcessCluster(tmp_path, secondaries=0) as cluster:
+        patch(cluster.master, "small_segments")
+        async with AsyncClient(cluster.start_all().urls) as client:
+            entries = client.follow(1, topic="news")
+            waiting = asyncio.ensure_future(anext(entries))
+            await asyncio.to_thread(wait_for_subscribers, cluster, 1)
+            waiting.cancel()
+            await asyncio.to_thread(wait_until, lambda: polls, "polling starts")
+            assert await polls[0]()
+            await client.append("match", topic="news")
+            with Client(cluster.urls) as other:
+                await asyncio.to_thread(trim_after_a_poll, cluster, other, range(10))
+            await polls[0]()
+            with pytest.raises(TrimmedError):
+                await asyncio.wait_for(anext(entries), DEADLINE_S)
 
 
 def test_dropped_iterator_releases_its_stream_at_once(cluster, monkeypatch):

@@ -7,14 +7,15 @@ import stat
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from fastapi import FastAPI
+from fastapi import FastAPI, Request
 from fastapi.responses import StreamingResponse
 
 from replog import AsyncClient, Client
-from replog.client import connections
+from replog.client import background, connections
 
 gc.disable()
-connections.UNUSED_STREAM_CHECK_S = 0.2
+connections.UNUSED_STREAM_CHECK_S = background.POLL_INTERVAL_S = 0.2
+connections.UNUSED_CHECKS_MAX = 1_000_000
 app, client, blocking_client = FastAPI(), AsyncClient.from_env(), Client.from_env()
 
 
@@ -39,9 +40,9 @@ def burst_of_threads() -> None:
 
 
 @app.get("/events")
-async def events() -> StreamingResponse:
+async def events(request: Request) -> StreamingResponse:
     async def lines():
-        entries = client.follow(1)
+        entries = client.follow(1, **request.query_params)
         async for entry in entries:
             yield f"{entry.id}\n"
 
@@ -49,20 +50,20 @@ async def events() -> StreamingResponse:
 
 
 @app.get("/events-of-own-client")
-async def events_of_own_client() -> StreamingResponse:
+async def events_of_own_client(request: Request) -> StreamingResponse:
     async def lines():
         async with AsyncClient.from_env() as own:
             await asyncio.gather(*(own.get(1) for _ in range(4)))
-            async for entry in own.follow(1):
+            async for entry in own.follow(1, **request.query_params):
                 yield f"{entry.id}\n"
 
     return StreamingResponse(lines())
 
 
 @app.get("/events-of-thread")
-def events_of_thread() -> StreamingResponse:
+def events_of_thread(request: Request) -> StreamingResponse:
     def lines():
-        entries = blocking_client.follow(1)
+        entries = blocking_client.follow(1, **request.query_params)
         for entry in entries:
             yield f"{entry.id}\n"
 

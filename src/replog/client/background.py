@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import queue
 import threading
-from collections.abc import Callable, Coroutine
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import TypeAlias, TypeVar
@@ -17,6 +18,8 @@ Work: TypeAlias = Callable[[], Coroutine[object, None, None]]
 caller_activity: ContextVar[Callable[[], object] | None] = ContextVar("replog_caller", default=None)
 """Set while an iterator loads a page. The function's result changes as long as the caller uses that
 iterator. Once it stays the same, the iterator's streams are closed in the background."""
+
+POLL_INTERVAL_S = 1.0
 
 _tasks: set[asyncio.Task[None]] = set()
 """An event loop refers to its tasks only weakly."""
@@ -58,3 +61,34 @@ def call_later(
     with suppress(RuntimeError):  # No thread can start while the interpreter exits.
         threading.Thread(target=wait_and_run, name="replog-cleanup", daemon=True).start()
     return lambda: cancellation.put(None)
+
+
+class Poller:
+    """Repeats functions until they return False.
+
+    They take turns, so that any number of them need only one thread and one connection.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop | None) -> None:
+        self._loop = loop
+        self._polls: deque[Callable[[], Awaitable[bool]]] = deque()
+        self._scheduled = threading.Lock()
+        """Held from the scheduling of a round until its end."""
+
+    def add(self, poll: Callable[[], Awaitable[bool]]) -> None:
+        self._polls.append(poll)
+        self._schedule_round(0.0)
+
+    def _schedule_round(self, delay_s: float) -> None:
+        if self._polls and self._scheduled.acquire(blocking=False):
+            call_later(self._loop, delay_s, self._run_round)
+
+    async def _run_round(self) -> None:
+        try:
+            for _ in range(len(self._polls)):
+                poll = self._polls.popleft()
+                if await poll():
+                    self._polls.append(poll)
+        finally:
+            self._scheduled.release()
+            self._schedule_round(POLL_INTERVAL_S)

@@ -84,9 +84,18 @@ class HttpPool(Protocol):
 
     async def send(self, request: HttpRequest) -> HttpResponse: ...
 
-    async def close_idle(self) -> None: ...
-
     async def aclose(self) -> None: ...
+
+
+class PooledConnection(HttpPool, Protocol):
+    """Sends one request at a time. Raises `ConnectionNotAvailable` if it ended while idle."""
+
+    idle_since: float
+
+    def is_idle(self) -> bool: ...
+
+
+ConnectionClass: TypeAlias = Callable[[httpcore2.Origin, ssl.SSLContext], PooledConnection]
 
 
 async def iterate_async(chunks: Iterable[bytes]) -> AsyncGenerator[bytes, None]:
@@ -113,14 +122,19 @@ class AsyncioConnection:
 
     def __init__(self, origin: httpcore2.Origin, tls: ssl.SSLContext) -> None:
         self._tls, self._socket = tls, AsyncioSocket()
-        self.http = httpcore2.AsyncHTTP11Connection(origin, self._socket, IDLE_TIMEOUT_S)
+        self._http = httpcore2.AsyncHTTP11Connection(origin, self._socket, IDLE_TIMEOUT_S)
         self.idle_since = 0.0
 
+    def is_idle(self) -> bool:
+        return self._http.is_idle()
+
     async def send(self, request: HttpRequest) -> HttpResponse:
-        if not self.http.is_idle():
+        if self._http.has_expired():
+            raise httpcore2.ConnectionNotAvailable
+        if not self._http.is_idle():
             await self._socket.connect(request.url.origin, self._tls, request.timeouts["connect"])
         body = iterate_async(split_body(request.body))
-        response = await self.http.handle_async_request(_to_core_request(request, body))
+        response = await self._http.handle_async_request(_to_core_request(request, body))
         assert isinstance(response.stream, AsyncIterable)
         return HttpResponse(
             response.status, response.headers, aiter(response.stream), response.aclose
@@ -135,13 +149,18 @@ class BlockingConnection:
 
     def __init__(self, origin: httpcore2.Origin, tls: ssl.SSLContext) -> None:
         self._tls, self._socket = tls, BlockingSocket()
-        self.http = httpcore2.HTTP11Connection(origin, self._socket, IDLE_TIMEOUT_S)
+        self._http = httpcore2.HTTP11Connection(origin, self._socket, IDLE_TIMEOUT_S)
         self.idle_since = 0.0
 
+    def is_idle(self) -> bool:
+        return self._http.is_idle()
+
     async def send(self, request: HttpRequest) -> HttpResponse:
-        if not self.http.is_idle():
+        if self._http.has_expired():
+            raise httpcore2.ConnectionNotAvailable
+        if not self._http.is_idle():
             self._socket.connect(request.url.origin, self._tls, request.timeouts["connect"])
-        response = self.http.handle_request(_to_core_request(request, split_body(request.body)))
+        response = self._http.handle_request(_to_core_request(request, split_body(request.body)))
 
         async def release() -> None:
             response.close()
@@ -152,9 +171,6 @@ class BlockingConnection:
 
     async def aclose(self) -> None:
         self._socket.shut_down()
-
-
-_Connection: TypeAlias = AsyncioConnection | BlockingConnection
 
 
 class ConnectionPool:
@@ -168,12 +184,13 @@ class ConnectionPool:
         loop: the event loop of an `AsyncClient`, or None for a `Client`.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop | None, tls: ssl.SSLContext) -> None:
-        self._loop, self._tls = loop, tls
-        self._connection_class = BlockingConnection if loop is None else AsyncioConnection
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop | None, tls: ssl.SSLContext, create: ConnectionClass
+    ) -> None:
+        self._loop, self._tls, self._create = loop, tls, create
         tls.set_alpn_protocols(["http/1.1"])
-        self._all: set[_Connection] = set()
-        self._idle: defaultdict[tuple[bytes, int | None], deque[_Connection]] = defaultdict(deque)
+        self._all: set[PooledConnection] = set()
+        self._idle: dict[tuple[bytes, int | None], deque[PooledConnection]] = defaultdict(deque)
         """The idle connections to each host and port, oldest first."""
         self._is_closed = self._is_trim_scheduled = False
 
@@ -184,9 +201,12 @@ class ConnectionPool:
                 connection = idle.pop()
             except IndexError:
                 await self._close_oldest(IDLE_TIMEOUT_S, keep=0)  # Other nodes may be gone.
-                self._all.add(connection := self._connection_class(request.url.origin, self._tls))
+                self._all.add(connection := self._create(request.url.origin, self._tls))
+            if self._is_closed:
+                await self._discard(connection)
+                raise httpcore2.ConnectError("the client is closed")
             try:
-                response = await self._send_over(connection, request)
+                response = await connection.send(request)
             except BaseException as error:
                 await self._discard(connection)
                 # This error means that the connection ended while it was idle. Nothing was sent.
@@ -196,30 +216,23 @@ class ConnectionPool:
                 response.release = partial(self._release, connection, idle, response.release)
                 return response
 
-    async def _send_over(self, connection: _Connection, request: HttpRequest) -> HttpResponse:
-        if self._is_closed:
-            raise httpcore2.ConnectError("the client is closed")
-        if connection.http.has_expired():
-            raise httpcore2.ConnectionNotAvailable
-        return await connection.send(request)
-
     async def _release(
         self,
-        connection: _Connection,
-        idle: deque[_Connection],
+        connection: PooledConnection,
+        idle: deque[PooledConnection],
         end_response: Callable[[], Awaitable[None]],
     ) -> None:
         try:
             await end_response()
         finally:
-            if connection.http.is_idle() and not self._is_closed:
+            if connection.is_idle() and not self._is_closed:
                 connection.idle_since = time.monotonic()
                 idle.append(connection)
                 self._schedule_trim(idle)
             else:
                 await self._discard(connection)
 
-    def _schedule_trim(self, idle: deque[_Connection]) -> None:
+    def _schedule_trim(self, idle: deque[PooledConnection]) -> None:
         if len(idle) > IDLE_CONNECTIONS_MAX and not self._is_trim_scheduled:
             self._is_trim_scheduled = True
             call_later(self._loop, SURPLUS_IDLE_S, partial(self._trim, os.getpid()))
@@ -238,7 +251,7 @@ class ConnectionPool:
                 while len(idle) > keep and idle[0].idle_since <= deadline:
                     await self._discard(idle.popleft())
 
-    async def _discard(self, connection: _Connection) -> None:
+    async def _discard(self, connection: PooledConnection) -> None:
         self._all.discard(connection)
         await connection.aclose()
 

@@ -1,8 +1,9 @@
-"""Send requests through the httpx2 transport that a caller gave as the argument `transport`."""
+"""Send requests through an httpx2 transport: the caller's own, or one that a tool has patched."""
 
 from __future__ import annotations
 
 import socket
+import ssl
 import threading
 from collections.abc import AsyncIterator, Iterator, Mapping
 from weakref import WeakSet
@@ -18,7 +19,23 @@ from replog.client.http_pools import (
     iterate_async,
     split_body,
 )
-from replog.client.sockets import interrupt_socket
+from replog.client.sockets import SOCKET_OPTIONS, interrupt_socket
+
+_HANDLE = httpx2.HTTPTransport.handle_request
+_HANDLE_ASYNC = httpx2.AsyncHTTPTransport.handle_async_request
+_WAS_PATCHED_AT_IMPORT = hasattr(_HANDLE, "__wrapped__") or hasattr(_HANDLE_ASYNC, "__wrapped__")
+
+
+def is_httpx_patched() -> bool:
+    """Return whether a tool such as VCR.py intercepts the requests of httpx2's transports.
+
+    Otherwise the clients bypass those transports, which would add 40% to the cost of an append.
+    """
+    return (
+        _WAS_PATCHED_AT_IMPORT
+        or httpx2.HTTPTransport.handle_request is not _HANDLE
+        or httpx2.AsyncHTTPTransport.handle_async_request is not _HANDLE_ASYNC
+    )
 
 
 class _ChunkedBody(httpx2.SyncByteStream, httpx2.AsyncByteStream):
@@ -64,9 +81,6 @@ class AsyncioTransportPool:
         headers, chunks = _decoded_headers(response), response.aiter_bytes()
         return HttpResponse(response.status_code, headers, chunks, response.aclose)
 
-    async def close_idle(self) -> None:
-        """The transport manages its own connections."""
-
     async def aclose(self) -> None:
         await self._transport.aclose()
 
@@ -94,11 +108,27 @@ class BlockingTransportPool:
             with self._lock:
                 self._sockets.add(info["return_value"].get_extra_info("socket"))
 
-    async def close_idle(self) -> None:
-        """The transport manages its own connections."""
-
     async def aclose(self) -> None:
         with self._lock:
             for sock in list(self._sockets):
                 interrupt_socket(sock)
         self._transport.close()
+
+
+class _HttpxConnection:
+    """A transport that `ConnectionPool` uses as one connection. It reconnects by itself."""
+
+    idle_since = 0.0
+
+    def is_idle(self) -> bool:
+        return True
+
+
+class AsyncioHttpxConnection(AsyncioTransportPool, _HttpxConnection):
+    def __init__(self, _: httpcore2.Origin, tls: ssl.SSLContext) -> None:
+        super().__init__(httpx2.AsyncHTTPTransport(tls, socket_options=SOCKET_OPTIONS))
+
+
+class BlockingHttpxConnection(BlockingTransportPool, _HttpxConnection):
+    def __init__(self, _: httpcore2.Origin, tls: ssl.SSLContext) -> None:
+        super().__init__(httpx2.HTTPTransport(tls, socket_options=SOCKET_OPTIONS))
