@@ -10,6 +10,7 @@ import pytest
 
 from replog.client.pagination import matches_topic
 from replog.node import search as node_search
+from replog.node import topics as node_topics
 from replog.node.read_plan import ReadPlan, Selection
 from replog.node.reads import CommitWatcher
 from replog.node.topics import TopicReader
@@ -18,6 +19,7 @@ from replog.storage.format.entry_metadata import MetadataFields
 from replog.storage.reading import field_index, field_table, metadata_reader
 from replog.storage.reading.json_search import FieldCondition, has_fields
 from replog.storage.reading.search import SearchFilter
+from replog.storage.reading.topic_index import IndexBehindError
 from tests.node.json_documents import random_message, random_text
 from tests.storage.logs import append, build_field_index, open_log
 from tests.support.variants import slow_except
@@ -52,6 +54,17 @@ async def test_page_that_ends_inside_a_batch_that_is_not_indexed_yet_is_complete
     append(log, "x", "x", "x", topics={"t": (1, 2, 3)})
     plan = ReadPlan(sources_of(log), Selection("t", search=search))
     assert await read_page(plan, 1, 2, **bounds) == ([1, 2], None)
+
+
+@pytest.mark.parametrize("bounds", [{}, {"limit": 9}, {"last_count": 9}])
+async def test_early_range_is_served_while_the_topic_index_is_built(log, monkeypatch, bounds):
+    monkeypatch.setattr(node_topics, "INDEX_WAIT_TIMEOUT_S", 0)
+    for first in range(1, 100, 2):
+        append(log, "x" * 1000, "x" * 1000, topics={"t": (first, first + 1)})
+    plan = ReadPlan(sources_of(log), Selection("t"))
+    assert await read_page(plan, 1, 3, **bounds) == ([1, 2, 3], None)
+    with pytest.raises(IndexBehindError):
+        log.topics.ids("t", 1, 100, count=1)
 
 
 async def test_page_of_a_topic_queries_the_index_once(log, monkeypatch):

@@ -614,6 +614,7 @@ class TopicIndex:
             return False  # a concurrent trim; the next call continues at the new log start
         with parse_errors_as_damage(segment_set, self._next_id):
             self._index_batches(database, payload, last_id)
+        last_id = max(last_id, self._indexed_head.last_id)
         if end.head.last_id <= last_id:
             self._indexed_head = end.head
         self._next_id = EntryId(min(end.head.last_id, last_id) + 1)
@@ -622,10 +623,10 @@ class TopicIndex:
     def _index_batches(
         self, database: sqlite3.Connection, payload: bytes, last_id: EntryId
     ) -> None:
-        """Index the topics of batches from one segment, up to `last_id`."""
+        """Index the topics of batches from one segment, up to the one that contains `last_id`."""
         indexed_count = 0
         for trailer, topics in trailers_with_topics(payload):
-            if trailer.last_id > last_id:
+            if trailer.first > last_id:  # A batch is committed as a whole.
                 break
             if trailer.last_id < self._next_id:
                 continue
