@@ -1,5 +1,6 @@
 """How the field index is built, rebuilt and deleted. test_read_plan.py compares its answers."""
 
+import errno
 import json
 import shutil
 from types import SimpleNamespace
@@ -120,6 +121,27 @@ def test_deleted_directory_is_rebuilt_completely_after_one_search(built):
     disk, log = built
     index_files(disk).clear()
     assert build_field_index(log) == 20
+
+
+@pytest.mark.parametrize("code", [errno.EMFILE, errno.EIO])
+def test_passing_error_causes_a_scan_and_no_rebuild(built, monkeypatch, code):
+    disk, log = built
+    with monkeypatch.context() as patch:
+        patch.setattr(disk.derived_files("data/index"), "open", Mock(side_effect=OSError(code, "")))
+        assert look_up(log, 7) is None
+    assert (log.fields.progress(21), look_up(log, 7)) == (FieldIndexProgress(20, 0), [7])
+
+
+def test_builder_keeps_its_files_while_the_process_can_open_none(built, monkeypatch):
+    disk, log = built
+    log.close()
+    log, files = open_log(disk), dict(index_files(disk))
+    with monkeypatch.context() as patch:
+        for opener in (disk, disk.derived_files("data/index")):
+            patch.setattr(opener, "open", Mock(side_effect=OSError(errno.EMFILE, "")))
+        with pytest.raises(StorageError):
+            build_next(log)
+    assert (index_files(disk), build_field_index(log)) == (files, 0)
 
 
 def test_segment_with_too_many_values_gets_a_small_file_and_is_scanned():

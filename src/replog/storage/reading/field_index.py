@@ -125,13 +125,15 @@ class FieldIndex:
                         result = groups if result is None else result & groups
                         if not result:
                             break
-        except (OSError, UntrustedFileError):
+                return result
+        except (FileNotFoundError, UntrustedFileError):
             self._untrusted_ids.add(segment.first_id)
-            self._is_wanted = True
             if was_built:  # The builder checks all files again, because others may be lost too.
                 self._built_ids = range(0)
-            return None
-        return result
+        except OSError:
+            pass  # An error such as EMFILE says nothing about the file.
+        self._is_wanted = True
+        return None
 
     # --- building -------------------------------------------------------------------------
 
@@ -198,8 +200,8 @@ class FieldIndex:
         return False
 
     def _build(self, segment: Segment, pause: Callable[[], None]) -> None:
+        """Write a segment's file. An old one stays until then, because it may be intact."""
         name, table = field_index_name(segment.name), FieldTable(segment)
-        self._files.remove(name)
         self._require_room(table)
         self._files.write(WANTED_FILE_NAME, b"\n")
         data = table.encode(self._hashes_by_group(segment, table.group_entries, pause), pause)
