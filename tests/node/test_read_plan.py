@@ -79,6 +79,18 @@ async def test_page_of_a_topic_queries_the_index_once(log, monkeypatch):
     assert log.topics.ids.call_count == 1
 
 
+async def test_first_list_of_the_largest_topics_reads_few_rows_after_a_build(log):
+    topics = {f"t{one:04}": (one,) for one in range(1, 3001)} | {"t1500": (1500, 3001)}
+    append(log, *["x"] * 3001, topics=topics)
+    reader, steps = sources_of(log).topics, []
+    for _ in range(2):  # The second update writes the sealed piece to the file.
+        await reader._update_index()
+    log.topics._database.set_progress_handler(lambda: steps.append(1), 1)
+
+    assert [one.topic for one in await reader.largest_topics("", count=2)] == ["t1500", "t0001"]
+    assert 0 < len(steps) < 3000, "SQLite needs several steps for each row that it scans"
+
+
 # --- searches with the field index --------------------------------------------------------------
 
 AUTHORS = (*["shop"] * 20, "ada", "ad", 'b"e, n', "ü", None)

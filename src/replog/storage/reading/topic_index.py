@@ -316,6 +316,10 @@ class TopicIndex:
             return True
         return self._run_locked(self._delete_trimmed_rows)
 
+    def split_grown_ranges(self) -> bool:
+        """Do one step of `TopicTable.split_grown_ranges`. Raises: StorageError."""
+        return self._run_locked(lambda _: self._topic_table.split_grown_ranges())
+
     def batch_topics(self, first: EntryId, last: EntryId) -> tuple[list[Topics], EntryId]:
         """Return the topics of the next few batches from entry `first`, and the last id covered.
 

@@ -14,10 +14,10 @@ from __future__ import annotations
 import sqlite3
 from binascii import hexlify, unhexlify
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
-from itertools import chain
-from operator import attrgetter
+from itertools import chain, islice
+from operator import attrgetter, neg
 from typing import Final
 from zlib import crc32
 
@@ -26,9 +26,12 @@ import msgspec
 from replog.core.types import EntryId
 
 RANGE_ROWS: Final = 32
-"""Rows per range. The ranges of a million topics take about 5 MB."""
+"""Rows per range, which is split once it has twice as many. The ranges of a million topics take
+about 5 MB."""
 
 ROWS_PER_SCAN: Final = 32 * RANGE_ROWS
+
+SPLITS_PER_STEP: Final = 32
 
 ROWS_PER_STATEMENT: Final = 160
 """The most rows to read by name or to write at once. Old SQLite versions allow 999 parameters."""
@@ -38,6 +41,7 @@ SELECT CAST(group_concat(hex(name) || ' ' || typeof(name) || ' ' || count || ' '
     || piece) AS BLOB) FROM (SELECT * FROM topics WHERE {})
 """
 """Returns rows in the form of `_encode_line`."""
+_COUNT, _LAST_ID, _FIELDS_PER_LINE = 2, 3, 5
 
 
 class TopicRow(msgspec.Struct, frozen=True, gc=False):
@@ -54,6 +58,7 @@ class _NameRange(msgspec.Struct, gc=False):
 
     start: str
     checksum: int
+    rows: int = 0
     count_max: int = 0
     last_id_max: int = 0
 
@@ -72,7 +77,9 @@ class TopicTable:
         self._database = database
         self._ranges = [_NameRange("", checksum)]
         """Invariant: the starts ascend, and the first one is ""."""
-        self._read_range("")
+        self._grown_starts = set[str]()
+        """The starts of the ranges that must be split before they are read."""
+        self._split("")
 
     @property
     def checksum(self) -> int:
@@ -99,22 +106,25 @@ class TopicTable:
 
         A range is read only when it may have the next row.
         """
-        ranges = self._ranges
-        stop = bisect_right(ranges, prefix, key=lambda one: one.start[: len(prefix)])
-        unread = [(-one.count_max, one.start) for one in ranges[self._index_of(prefix) : stop]]
-        heapify(unread)
-        found: list[tuple[int, str, TopicRow]] = []
-        while unread or found:
-            if found and (not unread or found[0][:2] < unread[0]):
-                yield heappop(found)[-1]
-                continue
-            _, start = heappop(unread)
-            index, range_count = self._index_of(start), len(ranges)
-            for row in map(_decode_line, self._read_range(start).values()):
-                if row.name.startswith(prefix):
-                    heappush(found, (-row.count, row.name, row))
-            for split_off in ranges[index + 1 : index + 1 + len(ranges) - range_count]:
-                heappush(unread, (-split_off.count_max, split_off.start))
+        while not self.split_grown_ranges():
+            pass
+        stop = bisect_right(self._ranges, prefix, key=lambda one: one.start[: len(prefix)])
+        ranges, encoded_prefix = self._ranges[self._index_of(prefix) : stop], _encode_name(prefix)
+        # A range is in the heap with its best possible row, or once read with its best unused one.
+        heap: list[tuple[int, bytes, _NameRange | list[tuple[int, bytes]]]]
+        heap = [(-one.count_max, _encode_name(one.start), one) for one in ranges]
+        heapify(heap)
+        while heap:
+            _, line, rest = heappop(heap)
+            if isinstance(rest, _NameRange):
+                lines = self._read_range(rest.start).values()
+                ranked = sorted(zip(map(neg, _column(lines, _COUNT)), lines, strict=True))
+                rest.count_max = -ranked[0][0] if ranked else 0  # A trim may have lowered it.
+                rest = [one for one in reversed(ranked) if one[1].startswith(encoded_prefix)]
+            else:
+                yield _decode_line(line)
+            if rest:
+                heappush(heap, (*rest.pop(), rest))
 
     def take(self, names: Sequence[str]) -> dict[str, TopicRow]:
         """Delete the rows of `names`, and return them unverified so that `put` can replace them."""
@@ -123,7 +133,9 @@ class TopicTable:
         for line in select_lines(self._database, _SELECT_LINES_SQL.format(condition), names):
             row = _decode_line(line)
             rows[row.name] = row
-            self._ranges[self._index_of(row.name)].checksum -= crc32(line)
+            name_range = self._ranges[self._index_of(row.name)]
+            name_range.checksum -= crc32(line)
+            name_range.rows -= 1
         if rows:
             self._database.execute(f"DELETE FROM topics WHERE {condition}", names)  # noqa: S608
         return rows
@@ -135,7 +147,16 @@ class TopicTable:
             name_range.checksum += crc32(_encode_line(row))
             name_range.count_max = max(name_range.count_max, row.count)
             name_range.last_id_max = max(name_range.last_id_max, row.last_id)
+            name_range.rows += 1
+            if name_range.rows >= 2 * RANGE_ROWS:
+                self._grown_starts.add(name_range.start)
         insert_rows(self._database, "topics", [*map(msgspec.structs.astuple, rows)])
+
+    def split_grown_ranges(self) -> bool:
+        """Split a few ranges, so that no query has to. Return whether none are left."""
+        for start in [*islice(self._grown_starts, SPLITS_PER_STEP)]:
+            self._split(start)
+        return not self._grown_starts
 
     def merge_empty_ranges(self) -> None:
         """Free the memory of the ranges whose topics were all deleted."""
@@ -145,24 +166,32 @@ class TopicTable:
         return bisect_right(self._ranges, name, key=_start_of) - 1
 
     def _read_range(self, name: str) -> dict[bytes, bytes]:
-        """Return the verified lines of the range that contains `name`, by their encoded names.
-
-        A range that has outgrown `RANGE_ROWS` is split first.
-        """
+        """Return the verified lines of the range that contains `name`, by their encoded names."""
+        if (start := self._ranges[self._index_of(name)].start) in self._grown_starts:
+            self._split(start)
         index = self._index_of(name)
-        parts, last_lines = list[_NameRange](), list[bytes]()
-        for lines in self._scan_range(index):
-            for start in range(0, len(lines), RANGE_ROWS):
-                last_lines = lines[start : start + RANGE_ROWS]
-                parts.append(_summarize(last_lines))
-        by_name = {line.partition(b" ")[0]: line for line in last_lines}
-        checksum = sum(part.checksum for part in parts)
-        if checksum != self._ranges[index].checksum or len(by_name) < len(last_lines):
-            raise sqlite3.DatabaseError("the table of topics does not match its checksum")
+        lines = chain.from_iterable(self._scan_range(index))
+        by_name = {line.partition(b" ")[0]: line for line in lines}  # A duplicate fails the check.
+        self._verify(index, sum(map(crc32, by_name.values())))
+        return by_name
+
+    def _split(self, start: str) -> None:
+        """Verify a range, and divide it into ranges of `RANGE_ROWS` rows."""
+        index = self._index_of(start)
+        parts = [
+            _summarize(lines[at : at + RANGE_ROWS])
+            for lines in self._scan_range(index)
+            for at in range(0, len(lines), RANGE_ROWS)
+        ]
+        self._verify(index, sum(part.checksum for part in parts))
         if parts:
             parts[0].start = self._ranges[index].start
             self._ranges[index : index + 1] = parts
-        return by_name if len(parts) <= 1 else self._read_range(name)
+        self._grown_starts.discard(start)
+
+    def _verify(self, index: int, checksum: int) -> None:
+        if checksum != self._ranges[index].checksum:
+            raise sqlite3.DatabaseError("the table of topics does not match its checksum")
 
     def _scan_range(self, index: int) -> Iterator[list[bytes]]:
         """Yield the lines of a range in ascending order, `ROWS_PER_SCAN` at a time."""
@@ -201,12 +230,17 @@ def insert_rows(database: sqlite3.Connection, table: str, rows: Sequence[Sequenc
 
 
 def _summarize(lines: list[bytes]) -> _NameRange:
-    fields = b" ".join(lines).split(b" ")
+    start = _decode_line(lines[0]).name
+    count_max, last_id_max = max(_column(lines, _COUNT)), max(_column(lines, _LAST_ID))
+    return _NameRange(start, sum(map(crc32, lines)), len(lines), count_max, last_id_max)
+
+
+def _column(lines: Iterable[bytes], position: int) -> list[int]:
+    """Return one number from each line, which is much faster than decoding them."""
     try:
-        count_max, last_id_max = max(map(int, fields[2::5])), max(map(int, fields[3::5]))
+        return [*map(int, b" ".join(lines).split(b" ")[position::_FIELDS_PER_LINE])]
     except ValueError as error:
         raise sqlite3.DatabaseError("a row in the table of topics is malformed") from error
-    return _NameRange(_decode_line(lines[0]).name, sum(map(crc32, lines)), count_max, last_id_max)
 
 
 def _encode_name(name: str) -> bytes:
