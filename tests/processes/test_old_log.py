@@ -6,9 +6,10 @@ from functools import partial
 
 import pytest
 
-from tests.support.cluster import MASTER, ProcessCluster, verify
+from tests.support.cluster import MASTER, ProcessCluster, responds, verify
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.old_log import OldLog
+from tests.support.patched import patch
 from tests.support.waiting import wait_until
 
 
@@ -34,6 +35,26 @@ def test_deployed_cluster_serves_and_extends_an_old_log(tmp_path):
         cluster.wait_healthy()
         assert len(cluster.node["b"].segment_files()) == log.segments
         assert_serves_and_extends(partial(cluster.request, "b"), log)
+
+
+@pytest.mark.slow
+def test_node_has_not_caught_up_until_it_has_rebuilt_its_topic_index(tmp_path):
+    def probe():
+        return cluster.request("b", "GET", "/readyz?caught_up=1")
+
+    log, hold_file = OldLog(entries=300, segments=10, users=20), tmp_path / "hold"
+    with JoinedCluster(tmp_path) as cluster:
+        hold_file.touch()
+        patch(cluster.node["b"], "held_topic_index", HOLD_FILE=str(hold_file))
+        log.install(cluster.node.values())
+        wait_until(lambda: responds(f"{cluster.node['b'].url}/readyz", tls=cluster.tls), "ready")
+        wait_until(lambda: "topic index" in probe().text, "the probe names the index")
+        assert probe().status_code == 503
+        assert "topic index" in cluster.node["b"].output()
+
+        hold_file.unlink()
+        wait_until(lambda: probe().is_success, "the node has caught up")
+        assert cluster.request("b", "GET", "/logs?topic=order-*").status_code == 200
 
 
 def test_fixed_master_serves_and_extends_an_old_log(tmp_path):

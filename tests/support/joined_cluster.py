@@ -33,7 +33,8 @@ class JoinedNode(Node):
     def start(self, *extra_options: str) -> None:
         assert not self.is_running, f"{self.name} is running"
         arguments = ["serve", "--config", str(self.config), *self.options, *extra_options]
-        self.process = launch(arguments, clean_environment(self.settings), self.log_path)
+        environment = clean_environment(self.settings)
+        self.process = launch(arguments, environment, self.log_path, program=self.program)
 
 
 class JoinedCluster:
