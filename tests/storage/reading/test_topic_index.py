@@ -167,6 +167,7 @@ def test_index_agrees_with_the_trailers_after_every_change(
     monkeypatch.setattr(module, "UNFLUSHED_TOPICS_MAX", random.choice((1, 3, 10**5)))
     monkeypatch.setattr(module, "FLUSH_BEFORE_LISTING_THRESHOLD", random.choice((0, 1000)))
     monkeypatch.setattr(module, "PREFIX_CACHE_IDS_MIN", (0, 256)[seed % 2])
+    monkeypatch.setattr(module, "SMALL_TOPIC_ENTRIES_MAX", 10)
     monkeypatch.setattr(module, "CACHED_PREFIXES_MAX", (16, 2)[seed % 3 == 0])
     monkeypatch.setattr(topic_table, "RANGE_ROWS", (1, 2, 32)[seed % 3])
     monkeypatch.setattr(topic_table, "ROWS_PER_SCAN", (2, 1024)[seed % 2])

@@ -86,6 +86,8 @@ ID_CACHE_BYTES_MAX: Final = 16 * 1024 * 1024
 PREFIX_CACHE_IDS_MIN: Final = 256
 """The merged ids of a topic prefix are cached only if there are at least this many."""
 CACHED_PREFIXES_MAX: Final = 16
+SMALL_TOPIC_ENTRIES_MAX: Final = 1000
+"""The ids of such a topic are read along with its links, which saves a query for each piece."""
 
 _SCHEMA: Final = """\
 CREATE TABLE coverage (log_id TEXT, first_id INTEGER, last_id INTEGER, hash BLOB,
@@ -497,10 +499,17 @@ class TopicIndex:
                     break
             return
         topic_row = self._topic_table.get(topic)
-        piece = NO_ENTRY if topic_row is None else topic_row.piece
+        if topic_row is None:
+            return
+        piece, is_small = topic_row.piece, topic_row.count <= SMALL_TOPIC_ENTRIES_MAX
         while piece >= self._first_id:  # Older pieces were trimmed.
             yield piece
-            piece = table.row(piece, topic).before if piece > first else NO_ENTRY
+            if piece <= first:
+                return
+            row = table.row(piece, topic, with_ids=is_small)
+            if is_small:
+                self._cache.put((topic, piece), _id_array(row.entries))
+            piece = row.before
 
     def _ids_in_piece(self, topic: str, piece: EntryId) -> Sequence[EntryId]:
         if piece == self._memory_piece_id:
