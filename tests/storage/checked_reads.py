@@ -61,7 +61,8 @@ def _search(**conditions):
 
 
 def _segment(log, entry_id):
-    segment = log.committed_segments(ENTRIES, log.start_of_segment(entry_id).last_id + 1)[0]
+    first_id = log.start_of_segment(entry_id).last_id + 1
+    [segment] = log.committed_segments(ENTRIES, range(first_id, first_id + 1))
     return log.read_segment(segment.first_id, 0, segment.end.offset)
 
 

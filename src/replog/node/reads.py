@@ -160,11 +160,11 @@ class AsyncLogReader:
         return await self._run_in_thread(partial(self._disk_log.first_id_since, time_ms))
 
     async def segments(
-        self, committed_id: EntryId, first_id: EntryId | None
+        self, committed_id: EntryId, first_ids: range
     ) -> tuple[CommittedSegment, ...]:
         """Return the result of `Log.committed_segments`. Raises: DamagedLogError."""
         return await self._run_in_thread(
-            partial(self._disk_log.committed_segments, committed_id, first_id)
+            partial(self._disk_log.committed_segments, committed_id, first_ids)
         )
 
     async def segment(

@@ -36,12 +36,13 @@ def test_one_committed_segment_is_looked_up_without_listing_the_others(monkeypat
         lookup, "CommittedSegment", lambda *args: built.append(args) or segment(*args)
     )
 
-    assert [log.committed_segments(20, one.first_id) for one in listed] == [
-        (one,) for one in listed
-    ]
+    def look_up(committed_id, first_id):
+        return log.committed_segments(committed_id, range(first_id, first_id + 1))
+
+    assert [look_up(20, one.first_id) for one in listed] == [(one,) for one in listed]
     assert len(built) == len(listed) > 5
-    assert log.committed_segments(20, listed[1].first_id + 1) == ()
-    assert log.committed_segments(1, listed[1].first_id) == ()
+    assert look_up(20, listed[1].first_id + 1) == ()
+    assert look_up(1, listed[1].first_id) == ()
 
 
 # --- large batches ------------------------------------------------------------------------

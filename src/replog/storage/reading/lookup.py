@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import errno
 import re
+import sys
 from binascii import hexlify
 from bisect import bisect_left
 from collections import Counter
@@ -34,6 +35,9 @@ from replog.storage.segments import Segment, read_verified_run
 
 TIME_MS_MAX = 253_402_300_799_999
 """The last millisecond of the year 9999, which is the latest time that the format can store."""
+
+ALL_SEGMENTS = range(1, sys.maxsize)
+"""The first ids that select every segment in `committed_segments`."""
 
 _READ_BYTES = 12 * 1024
 """Read size for lookups. The target is usually within 64 KiB of an index point."""
@@ -557,7 +561,7 @@ class CommittedSegment(msgspec.Struct, frozen=True, gc=False):
 
 
 def committed_segments(
-    segment_set: SegmentSet, committed_id: EntryId, first_id: EntryId | None = None
+    segment_set: SegmentSet, committed_id: EntryId, first_ids: range = ALL_SEGMENTS
 ) -> tuple[CommittedSegment, ...]:
     """Return the segments that contain committed entries, in order.
 
@@ -565,7 +569,7 @@ def committed_segments(
     replace them.
 
     Args:
-        first_id: return only the segment that begins with this entry, if there is one.
+        first_ids: return only the segments that begin with one of these entries.
 
     Raises:
         DamagedLogError: verification failed.
@@ -574,11 +578,9 @@ def committed_segments(
     def attempt() -> tuple[CommittedSegment, ...]:
         committed: list[CommittedSegment] = []
         segments = segment_set.segments
-        if first_id is not None:
-            only = segment_set.segment_starting_after(EntryId(first_id - 1))
-            segments = () if only is None else (only,)
-        for segment in segments:
-            if segment.first_id > committed_id:
+        start = bisect_left(segments, first_ids.start, key=lambda segment: segment.first_id)
+        for segment in map(segments.__getitem__, range(start, len(segments))):
+            if segment.first_id > committed_id or segment.first_id not in first_ids:
                 break
             is_sealed = segment.is_sealed  # read before `stop`, which the writer updates first
             end: BatchBoundary | None = segment.stop
