@@ -62,7 +62,7 @@ def test_only_a_searched_node_builds_the_index_and_the_setting_deletes_it(tmp_pa
 
 
 @pytest.mark.slow
-def test_index_is_right_after_the_previous_release_has_trimmed_and_extended_the_log(tmp_path):
+def test_index_is_right_after_changes_by_the_previous_release_and_after_a_failover(tmp_path):
     def restart_s1(*, is_previous):
         cluster.stop(S1)
         cluster.previous = {S1} if is_previous else set()
@@ -86,4 +86,15 @@ def test_index_is_right_after_the_previous_release_has_trimmed_and_extended_the_
         wait_until_indexed(cluster, S1, 150)
         assert indexed_segments(cluster, S1) == [*range(121, 271, 30)]
         cluster.wait_for_equal_logs()
-        assert search(cluster, S1) == [*(one for one in USER_IDS if one >= 121), new_id]
+        expected = [*(one for one in USER_IDS if one >= 121), new_id]
+        assert search(cluster, S1) == expected
+
+        survivors = {*cluster.nodes} - {master := cluster.current_master()}
+        cluster.kill(master)
+        with cluster.client(*survivors) as client:
+            expected.append(client.append(RECORD).id)
+        for node in survivors:
+            with cluster.client(node) as client:
+                found = client.read(where={"user.id": USER}, min_id=expected[-1])
+                assert [entry.id for entry in found] == expected
+            wait_until_indexed(cluster, node, 150)

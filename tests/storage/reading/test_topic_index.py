@@ -546,16 +546,16 @@ def check_despite_damage(topical, random=None):
     if random:
         random.shuffle(queries)
 
-    def ask(method, arguments, options):
+    def run_query(method, arguments, options):
         topical.catch_up()
         return getattr(topical.log.topics, method)(*arguments, **options)
 
     for *query, expected in queries:
         try:
-            answer = ask(*query)
+            answer = run_query(*query)
         except IndexDamagedError:
             assert not is_rebuilt
-            is_rebuilt, answer = True, ask(*query)
+            is_rebuilt, answer = True, run_query(*query)
         assert answer == expected, query
     return is_rebuilt
 
