@@ -1,4 +1,4 @@
-"""What building the field index costs. `benchmarks.old_log` reports these figures."""
+"""What building the field index costs. `benchmarks.old_log` reports these measurements."""
 
 from __future__ import annotations
 

@@ -97,9 +97,8 @@ def _system_cpu_s() -> float:
 
 def process_cpu_s(pid: int) -> float:
     """Return the CPU time of a process, including threads that have ended (Linux only)."""
-    return time.clock_gettime(
-        ~pid << 3 | 2
-    )  # Python lacks clock_getcpuclockid, which returns this.
+    clock_id = ~pid << 3 | 2  # Python lacks clock_getcpuclockid, which returns this.
+    return time.clock_gettime(clock_id)
 
 
 def time_syncs(path: Path, count: int = 200) -> list[float]:

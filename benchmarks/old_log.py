@@ -1,7 +1,7 @@
 """`python -m benchmarks.old_log` compares reads of an old log with those of a PostgreSQL table.
 
 One node of each system holds the same events, and answers through its Python client. Every round
-asks for something else. The program fails unless both systems return the same rows.
+reads something else. The program fails unless both systems return the same rows.
 
 A second table shows what the first build of the field index costs, and how it affects appends.
 """
@@ -166,7 +166,7 @@ def _consume(read: Callable[[], Iterable[tuple]]) -> Answer:
     return Answer(time.perf_counter() - started, rows, digest)
 
 
-def _ask_replog(read: Read, client: Client, entry: OldEntry, node_pid: int) -> Answer:
+def _read_from_replog(read: Read, client: Client, entry: OldEntry, node_pid: int) -> Answer:
     started_s = process_cpu_s(node_pid)
     answer = _consume(lambda: map(_row_of, read.replog(client, entry)))
     return replace(answer, node_cpu_s=process_cpu_s(node_pid) - started_s)
@@ -180,7 +180,7 @@ def compare(
     Raises:
         BenchmarkError: The rows or their order differ, or there are no rows.
     """
-    ours = _ask_replog(read, client, entry, node_pid)
+    ours = _read_from_replog(read, client, entry, node_pid)
     theirs = _consume(lambda: read.postgres(cursor, entry))
     if ours.digest != theirs.digest or not ours.rows:
         raise BenchmarkError(
@@ -252,7 +252,7 @@ def _measure_reads(
                 ours.append(our_answer)
                 theirs.append(their_answer)
                 if other is not None:
-                    before.append(_ask_replog(read, its_client, entry, other.pid))
+                    before.append(_read_from_replog(read, its_client, entry, other.pid))
                     if before[-1].digest != our_answer.digest:
                         raise BenchmarkError(f"{read.title}: the versions differ for {entry.id}")
             found = two_digits(median(answer.rows for answer in ours)).removesuffix(".0")
@@ -265,7 +265,7 @@ def _measure_reads(
 def measure(
     directory: Path, entries: int, program: programs.Program, before: Path | None
 ) -> tuple[list[list[str]], dict[str, str]]:
-    """Return the rows of the reads on one log, and the figures of its field index.
+    """Return the rows of the reads on one log, and the measurements of its field index.
 
     Data that is already in `directory` is used again.
     """
@@ -276,11 +276,11 @@ def measure(
         cursor = stack.enter_context(_postgres(Postgres(program, directory / "postgres"), log))
         other = before and stack.enter_context(_other_version(directory, before))
         _load_into_page_cache(directory)
-        figures = field_index.first_build(directory)
+        measurements = field_index.first_build(directory)
         with running_node(directory) as node:
             field_index.wait_until_built(node)
             rows = [*_measure_reads(log, cursor, node, other)]
-    return rows, figures | field_index.appends_during_build(directory)
+    return rows, measurements | field_index.appends_during_build(directory)
 
 
 def _duration(answers: Sequence[Answer]) -> str:
@@ -318,11 +318,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
         sys.exit(f"The comparison failed: {error}")
     header = ["Read", "Entries", "Returned", "replog, ms", f"PostgreSQL {program.version}, ms"]
     header += ["Before, ms", "Node's CPU now / before, ms"] if options.before else []
-    reads, figures = zip(*results, strict=True)
+    reads, measurements = zip(*results, strict=True)
     print(markdown_table(header, (row for rows in zip(*reads, strict=True) for row in rows)))
     header = ["Field index", *(f"{count:,} entries" for count in options.entries)]
     print()
-    print(markdown_table(header, ([name, *(one[name] for one in figures)] for name in figures[0])))
+    rows = ([name, *(one[name] for one in measurements)] for name in measurements[0])
+    print(markdown_table(header, rows))
 
 
 if __name__ == "__main__":
