@@ -44,6 +44,11 @@ from tests.support import format1
 from tests.support.receiver import scan_run
 from tests.support.sampling import sample
 from tests.support.single_segment import APPENDS, LOG, SMALL, START_MS, Append, make, scan, verify
+from tests.support.spellings import (
+    SPELLED_STRINGS,
+    canonical_spelling,
+    strings_with_each_byte_and_escape,
+)
 
 # --- round trips --------------------------------------------------------------------------
 
@@ -271,6 +276,22 @@ def test_strict_pattern_matches_exactly_the_canonical_messages(inside):
     assert are_entry_lines_canonical(line + line.replace(b"1", b"2", 1), 1, 2) == is_canonical
 
 
+def assert_accepted_only_if_canonical(message):
+    lines = b'{"id":1,"message":"u/"}\n{"id":2,"message":%b}\n' % message
+    is_canonical = canonical_spelling(message) == message
+    assert are_entry_lines_canonical(lines, 1, 2) == is_canonical, message
+
+
+@given(SPELLED_STRINGS)
+def test_canonical_fast_path_accepts_only_the_canonical_spelling(message):
+    assert_accepted_only_if_canonical(message)
+
+
+def test_canonical_fast_path_checks_every_byte_and_escape():
+    for message in strings_with_each_byte_and_escape():
+        assert_accepted_only_if_canonical(message)
+
+
 def test_canonical_fast_path_defers_doubtful_lines_to_the_patterns():
     first = b'{"id":1,"message":"a"}\n'
     assert are_entry_lines_canonical(first + b'{"id":2,"message":"b"}\n', 1, 2)
@@ -285,7 +306,9 @@ def test_canonical_fast_path_defers_doubtful_lines_to_the_patterns():
         b'{"message":"b","id":2}\n',
         b'{"id":2,"message":"b","x":1}\n',
         b'{"id":2,"id":2,"message":"b"}\n',
-        b'{"id":2,"message":1}\n',
+        *(b'{"id":2,"message":%b}\n' % value for value in (b"1", b"-1", b'["b"]', b"false")),
+        b'{"id":2,"message": "b"}\n',
+        b'{"id":2,"message":"b" }\n',
         b'{"id":2,"message":"\xed\xa0\x80"}\n',
     ):
         assert not are_entry_lines_canonical(first + second, 1, 2), second

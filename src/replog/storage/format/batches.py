@@ -27,9 +27,11 @@ from replog.storage.format.lines import (
     Header,
     MalformedLineError,
     SizeLimitError,
+    are_strings,
     entry_lines,
     format_time,
     is_valid_timestamp,
+    mask_unusual_escapes,
     parse_header,
 )
 from replog.storage.format.trailers import (
@@ -382,8 +384,17 @@ class _EntryLine(msgspec.Struct, gc=False):
     message: str
 
 
+class _RawEntryLine(msgspec.Struct, gc=False):
+    """An entry line whose message is checked to be JSON, but is not decoded."""
+
+    id: int
+    message: msgspec.Raw
+
+
 _decode_entries = msgspec.json.Decoder(_EntryLine).decode_lines
+_decode_raw_entries = msgspec.json.Decoder(_RawEntryLine).decode_lines
 _encode_entries = msgspec.json.Encoder().encode_lines
+_DECODE_ERRORS = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 
 def entry_lines_error(
@@ -424,13 +435,20 @@ def entry_lines_error(
 def are_entry_lines_canonical(lines: bytes, first_id: int, last_id: int) -> bool:
     """Return whether `lines` are the entries `first_id` to `last_id` in canonical form.
 
-    This decodes and re-encodes the lines, which is three times faster than the patterns for more
+    This parses and re-encodes the lines, which is several times faster than the patterns for more
     than one entry. If it returns False, the caller checks with the patterns.
     """
+    entries: Sequence[_EntryLine | _RawEntryLine]
     try:
-        entries = _decode_entries(lines)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return False
+        masked = mask_unusual_escapes(lines)
+        lines, entries = masked, (raw_entries := _decode_raw_entries(masked))
+        if not are_strings([entry.message for entry in raw_entries]):
+            return False
+    except _DECODE_ERRORS:  # The escape of a control character can still be canonical.
+        try:
+            entries = _decode_entries(lines)
+        except _DECODE_ERRORS:
+            return False
     if len(entries) != last_id - first_id + 1:  # Check this first: a corrupt range may be huge.
         return False
     ids = [entry.id for entry in entries]

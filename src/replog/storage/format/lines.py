@@ -118,7 +118,6 @@ _HEADER_FIXED_FIELDS = frozenset(("format", "log_id", "first", "prev"))
 
 
 _encode_json = msgspec.json.Encoder().encode
-_encode_json_lines = msgspec.json.Encoder().encode_lines
 
 
 class SizeLimitError(ReplogError):
@@ -163,10 +162,30 @@ def encode_message(text: str) -> bytes:
     return _encode_json(text)
 
 
-def encode_messages(texts: Iterable[str]) -> tuple[bytes, ...]:
-    """Apply `encode_message` to each text. Raises: ValueError."""
-    # One call is cheaper than one per text. JSON escapes the newlines within a text.
-    return tuple(_encode_json_lines(texts).split(b"\n")[:-1])
+def encode_messages(texts: Iterable[str | msgspec.Raw]) -> tuple[bytes, ...]:
+    """Apply `encode_message` to each text. A `Raw` must be canonical. Raises: ValueError."""
+    return tuple(map(_encode_json, texts))
+
+
+def mask_unusual_escapes(text: bytes) -> bytes:
+    r"""Make the escapes `\/` and `\uXXXX` invalid, so that a JSON parser refuses them.
+
+    Without these two, a string has only one spelling. So if the result is valid JSON, the strings
+    in `text` are canonical. This is faster than a search, and a parser also knows that `\\u` is no
+    such escape. `json.dumps` puts that sequence into a message for each non-ASCII character.
+
+    Raises:
+        UnicodeDecodeError: `text` is not UTF-8, which msgspec does not check in a `Raw`.
+    """
+    if not text.isascii():
+        text.decode()
+    return text.replace(b"u", b"x").replace(b"/", b"x")
+
+
+def are_strings(values: Iterable[msgspec.Raw]) -> bool:
+    """Return whether all these JSON values are strings."""
+    # Every other JSON value starts with a higher byte than a string does.
+    return max(map(bytes, values), default=b'"').startswith(b'"')
 
 
 def entry_line(id: EntryId, message: bytes) -> bytes:
