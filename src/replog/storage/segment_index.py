@@ -232,6 +232,17 @@ class SegmentIndex:
         index = bisect_right(self._offsets, offset, hi=len(self._ids))
         return self._point(index) if index < len(self._ids) else None
 
+    def ranges_with_trailers(self, start: int, stop: int) -> list[tuple[int, int]]:
+        """Return the bytes `[start, stop)` as ranges that omit the entries of large batches."""
+        offsets, ranges = self._offsets, []
+        for index in range(bisect_right(offsets, start), len(self._ids)):
+            if offsets[index] > stop:
+                break
+            if self._trailer_bytes[index] and self._first_ids[index] == self._ids[index - 1] + 1:
+                ranges.append((start, offsets[index - 1]))
+                start = offsets[index] - self._trailer_bytes[index]
+        return [one for one in (*ranges, (start, stop)) if one[0] < one[1]]
+
     def range_containing(self, first: EntryId, last: EntryId, end: BatchBoundary) -> EntryByteRange:
         """Return the narrowest indexed range that contains the entries `first` to `last`.
 

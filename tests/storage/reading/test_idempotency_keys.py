@@ -97,6 +97,20 @@ def test_prefetch_does_not_verify_large_batches_again(monkeypatch):
     assert verify.call_count == 0
 
 
+def test_keys_are_read_without_the_entries_of_large_batches(monkeypatch):
+    _, log = new_log(segment_bytes_max=8 * LARGE_BATCH_THRESHOLD_BYTES)
+    for number, is_large in enumerate((True, True, False, True, True, False), 1):
+        keyed(log, ("x" * (LARGE_BATCH_THRESHOLD_BYTES if is_large else 1), f"k{number}"))
+    read = Mock(wraps=idempotency_keys.iter_keys)
+    monkeypatch.setattr(idempotency_keys, "iter_keys", read)
+
+    assert log.keys.between(1, 6) == pairs(1, 6)
+    # The index has no point between the small batch and the large one that follows it.
+    assert sum(call.args[1] for call in read.call_args_list) < 2 * LARGE_BATCH_THRESHOLD_BYTES
+    for first_id in range(2, 7):
+        assert log.keys.between(first_id, 6) == pairs(first_id, 6)
+
+
 def test_prefetched_keys_of_a_replaced_large_batch_are_not_returned():
     _, log = new_log(segment_bytes_max=8 * LARGE_BATCH_THRESHOLD_BYTES)
     large = "x" * LARGE_BATCH_THRESHOLD_BYTES

@@ -23,6 +23,7 @@ from replog.storage.reading.lookup import (
     batches_at,
     contains,
     end_of_large_batch,
+    locate_indexed_head,
     parse_errors_as_damage,
     unavailable_entry_error,
 )
@@ -83,9 +84,8 @@ class _PrefetchedKeys:
     def is_valid(self, segment_set: SegmentSet) -> bool:
         if self.end is None:
             return True
-        # `contains` would verify a large batch, which costs as much as replicating it.
-        large = end_of_large_batch(segment_set, self.end.last_id)
-        return (large is not None and large.head == self.end) or contains(segment_set, self.end)
+        # `contains` would verify the batch, which costs as much as replicating it.
+        return bool(locate_indexed_head(segment_set, self.end)) or contains(segment_set, self.end)
 
     def drop_before(self, first_id: EntryId) -> None:
         count = bisect_left(self.ids, first_id)

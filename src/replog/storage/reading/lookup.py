@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import chain
+from itertools import chain, starmap
 from typing import Self, TypeVar
 
 import msgspec
@@ -301,8 +301,12 @@ def _verified_batch(segment_set: SegmentSet, id: EntryId) -> tuple[BatchSpan, Ba
     return retry_if_replaced(attempt)
 
 
-def batches_at(segment_set: SegmentSet, id: EntryId, size: int) -> tuple[bytes, BatchBoundary]:
+def batches_at(
+    segment_set: SegmentSet, id: EntryId, size: int, *, needs_entries: bool = False
+) -> tuple[bytes, BatchBoundary]:
     """Return about `size` bytes of verified batches from entry `id` on, and their end.
+
+    Unless the caller `needs_entries`, only the trailer of a large batch is read.
 
     Raises:
         DamagedLogError: the bytes fail verification, or `id` is not in the log.
@@ -315,7 +319,10 @@ def batches_at(segment_set: SegmentSet, id: EntryId, size: int) -> tuple[bytes, 
         with OpenSegment(segment_set, segment) as open_segment:
             start = open_segment.index_point_before(id)
             end = open_segment.end_of_batches(start, size)
-            payload = open_segment.read(start.offset, end.offset)
+            ranges = [(start.offset, end.offset)]
+            if not needs_entries:
+                ranges = open_segment.index.ranges_with_trailers(start.offset, end.offset)
+            payload = b"".join(starmap(open_segment.read, ranges))
         previous_trailer = payload.rfind(
             NEWLINE_AND_TRAILER_PREFIX, 0, max(0, payload.find(entry_prefix(id)))
         )
@@ -506,7 +513,7 @@ def _read_batches(
         after = segment_set.log_start
     if through < after.last_id:
         return None
-    location = _locate_indexed_head(segment_set, after) or _locate_head(segment_set, after)
+    location = locate_indexed_head(segment_set, after) or _locate_head(segment_set, after)
     if location is None:
         return None
     segment, start = location
@@ -635,7 +642,7 @@ def read_segment(segment_set: SegmentSet, first_id: EntryId, start: int, stop: i
     return retry_if_replaced(attempt)
 
 
-def _locate_indexed_head(
+def locate_indexed_head(
     segment_set: SegmentSet, head: Head
 ) -> tuple[Segment, BatchBoundary] | None:
     """Return the segment and boundary of `head` if it is an index point."""

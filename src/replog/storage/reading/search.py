@@ -132,7 +132,7 @@ def scan(
     reads_left = 1 if is_yielding or among is not None else SKIPPED_READS_MAX
     author = search_filter.by
     while True:
-        payload, end = batches_at(segment_set, next_id, size)
+        payload, end = batches_at(segment_set, next_id, size, needs_entries=True)
         pieces = _paced(payload, is_yielding=is_yielding)
         has_author = author is None or has_substring(payload, encode_message(author))
         if has_author and any(_may_have_match(piece, search_filter) for piece in pieces):
