@@ -40,6 +40,20 @@ def test_heads_that_differ_in_length_and_key_are_authorized_once_for_each_token(
     assert checked == [b"a", b"b"]
 
 
+def test_appends_that_differ_in_their_query_are_authorized_once():
+    checked = []
+    parser = HeadParser(lambda head: checked.append(head.query))
+
+    for line in (b"POST /logs?topic=%b HTTP/1.1", b"GET /logs?topic=%b HTTP/1.1"):
+        for topic in (b"a", b"b%20c&w=1", b"d#e"):
+            data = _head(b"Content-Length: 0", first=line % topic)
+            assert parser.parse(data) == parse_head(data)
+
+    assert checked == [b"topic=a", b"topic=d", b"topic=a", b"topic=b%20c&w=1", b"topic=d"]
+    with pytest.raises(HttpError):
+        parser.parse(_head(b"Content-Length: 0", first=b" HTTP/1.1"))
+
+
 def test_cache_never_changes_the_result_for_a_head():
     def outcome(parse, data):
         try:

@@ -40,6 +40,9 @@ _VARYING_HEADER: Final = re.compile(
 )
 """A header whose value differs between a client's appends, and has no effect on authorization."""
 
+_APPEND_QUERY: Final = re.compile(rb"POST /logs\?([\w%&=+.:~-]++)(?= )")
+"""The query of an append, which often has a new topic or key. Its route authorizes the topic."""
+
 Headers = list[tuple[bytes, bytes]]
 
 
@@ -55,7 +58,7 @@ class RequestHead(msgspec.Struct, frozen=True):
         awaits_continue: The client waits for `100 Continue` before it sends the body.
         offers_upgrade: The client asks to switch to another protocol.
         route_cache: A cache for what routes derive from this head. It is shared with the heads that
-            differ only in the values of Content-Length and Idempotency-Key.
+            differ only in the values of Content-Length and Idempotency-Key, or an append's query.
     """
 
     method: str
@@ -80,7 +83,7 @@ class HeadParser:
         """`check` authorizes a head, and raises HttpError to reject it."""
         self._check = check
         self._cache: dict[bytes | tuple[bytes, ...], RequestHead] = {}
-        """Each head by its bytes, and by those bytes without the values of `_VARYING_HEADER`."""
+        """Each head by its bytes, and by those bytes without the values that vary."""
 
     def clear_cache(self) -> None:
         """Clear the cache, so that every head is authorized again after the tokens change."""
@@ -93,6 +96,8 @@ class HeadParser:
         parts = _VARYING_HEADER.split(data)
         values = parts[2::3]
         del parts[2::3]
+        if query := _APPEND_QUERY.match(data):
+            parts[0] = HEAD_TERMINATOR + parts[0][query.end() :]  # No real head starts like this.
         if (head := self._cache.get(key := tuple(parts))) is None:
             return self._parse_and_cache(data, key)
         fields = {**head.fields}
@@ -101,6 +106,7 @@ class HeadParser:
         size = fields.get(b"content-length")
         return msgspec.structs.replace(
             head,
+            query=query[1] if query else head.query,
             headers=[*fields.items()],
             fields=fields,
             size=len(data),
