@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
@@ -32,6 +33,13 @@ def events() -> Iterator[bytes]:
 
 next_event = events().__next__
 """Returns an event that it has not returned before in this process."""
+
+
+def dumped_events() -> Iterator[str]:
+    r"""Yield `events` with a name and a URL, as `json.dumps` writes them: with spaces and `\u`."""
+    for event in map(json.loads, events()):
+        event["user"] |= {"name": "Zoë Müller", "page": "https://example.com/köln"}
+        yield json.dumps(event)
 
 
 def event_request(event: bytes, *, token: str = "", fields: bytes = b"") -> bytes:

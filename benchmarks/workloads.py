@@ -1,4 +1,4 @@
-"""`python -m benchmarks.workloads` measures random reads, streams and degraded clusters.
+"""`python -m benchmarks.workloads` measures reads, streams, bulk appends and degraded clusters.
 
 Each result is the median of several rounds after a warm-up. Cases that are compared take turns.
 """
@@ -9,6 +9,7 @@ import argparse
 import itertools
 import random
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
@@ -16,13 +17,14 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.events import next_request, old_log
+from benchmarks.events import dumped_events, events, next_request, old_log
 from benchmarks.large_log import DEADLINE_S, MESSAGE, fill, last_id, start
 from benchmarks.load import HttpExchange, closed_loop
 from benchmarks.nodes import benchmark_cluster, check_master_unchanged, running_cluster
 from benchmarks.report import summarize, table
 from benchmarks.subscriber_load import SubscriberLoad
 from benchmarks.subscribers import append_paced, percentile
+from replog import Client
 from tests.support.cluster import S1, S2, Node, call, wait_live
 from tests.support.waiting import wait_until
 
@@ -65,6 +67,24 @@ def stream_delay(directory: Path, options: argparse.Namespace) -> Samples:
                 raise SystemExit(f"{len(delays_us)} of {len(appends.sent_at)} entries arrived")
             for percent in (50, 99):
                 yield f"append to subscriber, p{percent} µs", percentile(delays_us, percent)
+
+
+def dumped_bulk(directory: Path, options: argparse.Namespace) -> Samples:
+    """Measure `append_many` with the usual events, and with events that `json.dumps` wrote."""
+    sources = {"compact ASCII": map(bytes.decode, events()), "json.dumps": dumped_events()}
+    batches = {name: [*itertools.islice(one, BATCH_ENTRIES)] for name, one in sources.items()}
+    with running_cluster(directory) as cluster, Client(cluster.master.url, token="") as client:
+
+        def per_second(batch: list[str], seconds: float) -> float:
+            started, entries = time.perf_counter(), 0
+            while (elapsed_s := time.perf_counter() - started) < seconds:
+                client.append_many(batch, w="majority")
+                entries += len(batch)
+            return entries / elapsed_s
+
+        for _, (name, batch) in itertools.product(range(options.rounds), batches.items()):
+            per_second(batch, options.seconds / 4)
+            yield f"{name} events in bulk, entries/s", per_second(batch, options.seconds)
 
 
 def stopped_secondary(directory: Path, options: argparse.Namespace) -> Samples:
@@ -127,6 +147,7 @@ def _per_second(node: Node, request: Callable[[], bytes], *, seconds: float) -> 
 WORKLOADS = {
     "random-reads": random_reads,
     "stream-delay": stream_delay,
+    "dumped-bulk": dumped_bulk,
     "stopped-secondary": stopped_secondary,
     "long-log": long_log,
 }
