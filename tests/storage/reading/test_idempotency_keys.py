@@ -85,13 +85,16 @@ def test_prefetched_keys_are_not_read_again(monkeypatch):
     assert [call.args[1] for call in read.call_args_list] == [21]
 
 
-def test_prefetch_does_not_verify_large_batches_again(monkeypatch):
+@pytest.mark.parametrize("size", [1, LARGE_BATCH_THRESHOLD_BYTES])
+def test_prefetch_does_not_verify_batches_again(monkeypatch, size):
     _, log = new_log(segment_bytes_max=8 * LARGE_BATCH_THRESHOLD_BYTES)
     verify = Mock(wraps=lookup.read_verified_run)
     monkeypatch.setattr(lookup, "read_verified_run", verify)
     for number in range(1, 4):
-        keyed(log, ("x" * LARGE_BATCH_THRESHOLD_BYTES, f"k{number}"))
+        keyed(log, ("x" * size, f"k{number}"))
         prefetch(log, 1, number)
+    log.append([], epoch=log.head.epoch + 1, committed_id=3, time_ms=0)  # as after an election
+    prefetch(log, 1, 3)
 
     assert log.keys.between(1, 3) == pairs(1, 3)
     assert verify.call_count == 0

@@ -14,16 +14,16 @@ from typing import cast
 
 from replog.core.errors import EntriesTrimmedError
 from replog.core.topics import NO_TOPICS, Topics
-from replog.core.types import NO_ENTRY, EntryId, Head
+from replog.core.types import NO_ENTRY, EntryId
+from replog.storage.format.batches import BatchBoundary
 from replog.storage.format.lines import entry_line
 from replog.storage.format.trailers import iter_keys
 from replog.storage.reading.cache import SizedCache
 from replog.storage.reading.lookup import (
     batch_of,
     batches_at,
-    contains,
     end_of_large_batch,
-    locate_indexed_head,
+    has_boundary,
     parse_errors_as_damage,
     unavailable_entry_error,
 )
@@ -70,22 +70,19 @@ class _PrefetchedKeys:
 
     def __init__(self, first_id: EntryId) -> None:
         self.first_id = first_id
-        self.end: Head | None = None
+        self.end: BatchBoundary | None = None
         self.ids = array("q")
         self.keys: list[str] = []
 
     @property
     def next_id(self) -> EntryId:
-        return self.first_id if self.end is None else EntryId(self.end.last_id + 1)
+        return self.first_id if self.end is None else EntryId(self.end.head.last_id + 1)
 
     def covers(self, entry_id: EntryId, segment_set: SegmentSet) -> bool:
         return self.first_id <= entry_id < self.next_id and self.is_valid(segment_set)
 
     def is_valid(self, segment_set: SegmentSet) -> bool:
-        if self.end is None:
-            return True
-        # `contains` would verify the batch, which costs as much as replicating it.
-        return bool(locate_indexed_head(segment_set, self.end)) or contains(segment_set, self.end)
+        return self.end is None or has_boundary(segment_set, self.end)
 
     def drop_before(self, first_id: EntryId) -> None:
         count = bisect_left(self.ids, first_id)
@@ -145,7 +142,7 @@ class StoredKeys:
             while next_id <= last_id:
                 step, end = _read_keys(segment_set, next_id)
                 pairs += step
-                next_id = EntryId(end.last_id + 1)
+                next_id = EntryId(end.head.last_id + 1)
         except EntriesTrimmedError:  # A concurrent trim has moved the log start.
             return self.between(first_id, last_id)
         return tuple(pairs[bisect_left(pairs, (first_id,)) : bisect_left(pairs, (last_id + 1,))])
@@ -230,12 +227,12 @@ def _stored_messages_equal(
 
 def _read_keys(
     segment_set: SegmentSet, first_id: EntryId
-) -> tuple[list[tuple[EntryId, str]], Head]:
-    """Return the keys of the next few batches from that of `first_id` on, and the last batch."""
+) -> tuple[list[tuple[EntryId, str]], BatchBoundary]:
+    """Return the keys of the next few batches from that of `first_id` on, and their end."""
     payload, end = batches_at(segment_set, first_id, READ_STEP_BYTES)
     with parse_errors_as_damage(segment_set, first_id):
         pairs = [pair for keys in iter_keys(payload, len(payload)) for pair in keys.items()]
-    return sorted(pairs), end.head
+    return sorted(pairs), end
 
 
 def match_stored_keys(

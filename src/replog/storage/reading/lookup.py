@@ -422,6 +422,25 @@ def contains(segment_set: SegmentSet, head: Head) -> bool:
     return head in (GENESIS, segment_set.head) or locate_head(segment_set, head) is not None
 
 
+def has_boundary(segment_set: SegmentSet, end: BatchBoundary) -> bool:
+    """Return whether the log still has `end`, which `batches_at` has returned.
+
+    Unlike `contains`, this verifies no batch, because the offset says where the hash must be.
+
+    Raises: DamagedLogError.
+    """
+    line_end = end.head.hash.hex().encode() + LINE_END
+
+    def attempt() -> bool:
+        segment = segment_set.segment_containing(end.head.last_id)
+        if segment is None or segment.stop.offset < end.offset:
+            return False
+        with OpenSegment(segment_set, segment) as open_segment:
+            return open_segment.read(end.offset - len(line_end), end.offset) == line_end
+
+    return end.head == segment_set.head or retry_if_replaced(attempt)
+
+
 def contains_each(segment_set: SegmentSet, heads: Sequence[Head]) -> tuple[bool, ...]:
     """Return `contains` for each head, reading the batches that share an id only once.
 
@@ -513,7 +532,7 @@ def _read_batches(
         after = segment_set.log_start
     if through < after.last_id:
         return None
-    location = locate_indexed_head(segment_set, after) or _locate_head(segment_set, after)
+    location = _locate_indexed_head(segment_set, after) or _locate_head(segment_set, after)
     if location is None:
         return None
     segment, start = location
@@ -642,7 +661,7 @@ def read_segment(segment_set: SegmentSet, first_id: EntryId, start: int, stop: i
     return retry_if_replaced(attempt)
 
 
-def locate_indexed_head(
+def _locate_indexed_head(
     segment_set: SegmentSet, head: Head
 ) -> tuple[Segment, BatchBoundary] | None:
     """Return the segment and boundary of `head` if it is an index point."""
