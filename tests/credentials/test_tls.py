@@ -4,6 +4,7 @@ import re
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from cryptography.hazmat.primitives import serialization
@@ -159,6 +160,19 @@ def test_expired_certificates_that_no_client_needs_are_ignored():
     cross_signed = issue("root", issue("former root"), days=(-9, -1))
     Path("ca.pem").write_bytes(issue("unrelated", days=(-9, -1)).pem + ROOT.pem)
     assert load(*files(GOOD, MIDDLE, cross_signed)).error is None
+
+
+def test_unlisted_host_is_checked_again_only_when_the_files_change(monkeypatch):
+    certificate = load(*files(issue(HOST, ROOT, host="b.example")))
+    handshake = Mock(wraps=tls._handshake)
+    monkeypatch.setattr(tls, "_handshake", handshake)
+    certificate.reload()
+    assert (certificate.error_codes, handshake.call_count) == (("unlisted-host",), 0)
+
+    for name, data in zip(("cert.pem", "key.pem"), files(GOOD, MIDDLE), strict=True):
+        Path(name).write_bytes(data)
+    certificate.reload()
+    assert certificate.error is None
 
 
 def test_name_for_clients_is_only_logged_because_a_proxy_may_serve_it(caplog):

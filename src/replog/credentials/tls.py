@@ -241,7 +241,7 @@ class Certificate:
         self._host, self._client_host = host, client_host
         self._renewer = renewer
         self._problems: Sequence[str] = ()
-        self._files = self._load(self._renew_and_read())
+        self._use(self._load(self._renew_and_read()))
         self._review(refusal=None)
         self._warn_if_client_host_is_missing()
 
@@ -280,12 +280,17 @@ class Certificate:
             if data != self._files.data:
                 files = self._load(data)
                 self._require_no_worse(files)
-                self._files = files
+                self._use(files)
                 log.warning("%s has changed, and new connections now use it", self._cert)
                 self._warn_if_client_host_is_missing()
         except ConfigurationError as error:
             refusal = f"{error}; the previous certificate remains in use"
         self._review(refusal=refusal)
+
+    def _use(self, files: _LoadedFiles) -> None:
+        self._files = files
+        # The answer takes a handshake, and depends only on the files.
+        self._lists_host = self._host is None or files.lists(self._host)
 
     def _review(self, *, refusal: str | None) -> None:
         chain = self._files.chain()
@@ -294,7 +299,7 @@ class Certificate:
             f"{self._cert}: {problem}"
             for problem in describe_validity(chain, within_s=EXPIRY_WARNING_S).values()
         ]
-        if self._host is not None and not self._files.lists(self._host):
+        if not self._lists_host:
             problems.append(self._host_problem)
         try:
             peer_context()
