@@ -36,7 +36,7 @@ class PreviousDeployment:
     def deploy(self, system: System) -> None:
         """Start the nodes, and give each program of `system` its files."""
         home, nodes = system.workstation.home, (system.a, system.b, system.c)
-        source = extract_previous_release(system.site.directory / "previous", "1.0.0")
+        source = extract_previous_release("1.0.0")
         authority = Authority(home / "nodes")
         shutil.copy(authority.file, home / "replog-ca.pem")
         token_file = authority.directory / "tokens"

@@ -24,6 +24,7 @@ class ReplogProcess:
         environment: Mapping[str, str],
         output: Path,
         *,
+        source: Path,
         errors: Path | None = None,
         stdin: Path = Path(os.devnull),
     ) -> None:
@@ -31,7 +32,13 @@ class ReplogProcess:
         program = "tests.drills.confined"
         with _FORK_SERVER_LOCK:
             self._process = launch(
-                arguments, environment, output, errors=errors, stdin=stdin, program=program
+                arguments,
+                environment,
+                output,
+                errors=errors,
+                stdin=stdin,
+                program=program,
+                source=source,
             )
 
     @property

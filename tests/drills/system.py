@@ -74,9 +74,7 @@ class System:
         self.disks: dict[Machine, SmallDisk] = {}
         self.site = Site(directory)
         if release is not None:
-            self.site.releases[release] = str(
-                extract_previous_release(directory / release, release)
-            )
+            self.site.releases[release] = extract_previous_release(release)
             for machine in self.site.machines.values():
                 machine.installed_release.write_text(release)
         self.machines = [self.site.machines[f"{name}.example"] for name in NODE_NAMES]

@@ -65,10 +65,8 @@ def breaking_changes(old_document, new_document):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", RELEASE_COMMITS)
-def test_document_keeps_the_contract_of_each_release(tmp_path, version):
-    environment = clean_environment(
-        {"PYTHONPATH": str(extract_previous_release(tmp_path, version))}
-    )
+def test_document_keeps_the_contract_of_each_release(version):
+    environment = clean_environment({"PYTHONPATH": str(extract_previous_release(version))})
     command = [sys.executable, "-c", PRINT_DOCUMENT]
     previous = json.loads(subprocess.check_output(command, env=environment))
     assert previous["info"]["version"] == version

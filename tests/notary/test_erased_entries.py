@@ -156,9 +156,7 @@ def test_export_of_an_erased_topic_fails_and_names_the_entries(log, tmp_path):
 
 @pytest.mark.slow
 def test_verifier_of_the_first_release_accepts_exports_from_before_and_after(log, tmp_path):
-    verifier = runpy.run_path(
-        extract_previous_release(tmp_path, "1.0.0") / "replog/notary/verify.py"
-    )
+    verifier = runpy.run_path(extract_previous_release("1.0.0") / "replog/notary/verify.py")
     assert export(log, tmp_path / "later").exit_code == 0
 
     for path, hidden in ((log.directory / "earlier", 0), (tmp_path / "later", 3)):

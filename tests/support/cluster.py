@@ -23,14 +23,12 @@ import httpx2
 
 from replog.testing import free_ports
 from tests.support.certificates import Authority
-from tests.support.launching import REPLOG, Process, launch
+from tests.support.launching import REPLOG, SOURCE, Process, launch
 from tests.support.waiting import DEADLINE_S, wait_until
 
 MASTER = "master"
 S1 = "secondary-1"
 S2 = "secondary-2"
-
-SOURCE = Path(__file__).parents[2] / "src"
 
 PROBE_TIMEOUT_S = 5.0
 """How long one poll waits for a node, which may be paused or partitioned."""
@@ -85,6 +83,7 @@ def replog(
     stdin: str = "",
     settings: Mapping[str, str] | None = None,
     timeout_s: float = 60,
+    source: Path = SOURCE,
 ) -> subprocess.CompletedProcess[str]:
     """Run one `replog` command through `launch`, and wait for it to exit."""
     words = list(map(str, arguments))
@@ -94,7 +93,12 @@ def replog(
         )
         stdin_path.write_text(stdin)
         process = launch(
-            words, clean_environment(settings), output, errors=errors, stdin=stdin_path
+            words,
+            clean_environment(settings),
+            output,
+            errors=errors,
+            stdin=stdin_path,
+            source=source,
         )
         try:
             status = process.wait(timeout_s)
@@ -117,6 +121,7 @@ class Node:
     Attributes:
         host: The address that the node listens on.
         program: The module that runs instead of `replog`. See `launch`.
+        source: The source of the release that runs. See `launch`.
         settings: Extra environment variables for the process.
     """
 
@@ -141,6 +146,7 @@ class Node:
         self.process: Process | None = None
         self.host = "127.0.0.1"
         self.program = REPLOG
+        self.source = SOURCE
         self.settings: dict[str, str] = {}
         self.scheme = "http" if authority is None else "https"
         if authority is not None:
@@ -162,6 +168,7 @@ class Node:
             self.log_path,
             cold_start=self.cold_start,
             program=self.program,
+            source=self.source,
         )
 
     @property

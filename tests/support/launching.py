@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Protocol
 
 ROOT = Path(__file__).parents[2]
+SOURCE = ROOT / "src"
 CAN_FORK = sys.platform == "linux"
 """On other systems, imported libraries may not survive a fork (Objective-C on macOS)."""
 
@@ -62,6 +63,7 @@ def launch(
     stdin: Path = Path(os.devnull),
     cold_start: bool = False,
     program: str = REPLOG,
+    source: Path = SOURCE,
 ) -> Process:
     """Start `replog ARGUMENTS` and append its output to `output`.
 
@@ -70,12 +72,17 @@ def launch(
         stdin: The file used as stdin.
         cold_start: Start a new interpreter that does its own imports, instead of forking.
         program: A module whose `main` runs in place of `replog`.
+        source: The `src` of the release to run. Each one has its own fork server, so the directory
+            must last as long as this process.
     """
+    import_path = {"PYTHONPATH": f"{source}:{ROOT}"}
+    if source != SOURCE:
+        environment = {**environment, **import_path}
     if CAN_FORK and not cold_start:
         startup_variables = {
             name: environment[name] for name in STARTUP_VARIABLES if name in environment
         }
-        fork_server = _fork_server(tuple(startup_variables.items()))
+        fork_server = _fork_server(tuple((import_path | startup_variables).items()))
         return fork_server.start(
             program, arguments, environment, output=output, errors=errors or output, stdin=stdin
         )
@@ -119,7 +126,7 @@ class _ForkServerClient:
             self._process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
-                env={**os.environ, "PYTHONPATH": f"{ROOT / 'src'}:{ROOT}", **environment},
+                env={**os.environ, **environment},
                 pass_fds=[fork_server_end.fileno()],
             )
 

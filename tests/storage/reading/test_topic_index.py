@@ -724,7 +724,7 @@ log.close()
 @pytest.mark.slow
 @pytest.mark.parametrize("version", RELEASE_COMMITS)
 def test_index_survives_a_downgrade_and_an_upgrade(make_topical, tmp_path, version):
-    source, topical = extract_previous_release(tmp_path, version), make_topical(tmp_path / "data")
+    source, topical = extract_previous_release(version), make_topical(tmp_path / "data")
     topical.fill(Random(1), 20)
     topical.check()
     topical.fill(Random(2), 20)  # The previous release must write these to the file.
