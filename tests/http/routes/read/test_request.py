@@ -18,6 +18,7 @@ from replog.http.routes.read.request import (
     parse_read_headers,
 )
 from replog.node.status import NO_READ_REQUIREMENTS, ReadRequirements
+from replog.storage.reading.json_search import FieldCondition
 
 
 def _refused(query):
@@ -304,6 +305,13 @@ def test_condition_in_the_syntax_of_a_query_language_is_refused_unless_repeated(
     assert "PATH=VALUE" in detail
     request = parse_read(urlencode(2 * [("where", f"{path}=1")]).encode())
     assert {condition.path for condition in request.search.where} == {path}
+
+
+@pytest.mark.parametrize(("path", "value"), [("a[0]", "1"), ("a", "=1"), ("a", '"1"')])
+def test_literal_syntax_takes_a_condition_as_written_on_every_page(path, value):
+    request = parse_read(urlencode({"where": f"{path}={value}", "syntax": "literal"}).encode())
+    assert request.search.where == (FieldCondition(path, value),)
+    assert parse_read(request.next_link_query[1:].encode()).search == request.search
 
 
 @pytest.mark.parametrize("path", ["@timestamp", "$id", "first name", "user[name]", "a:b", "ok?"])
