@@ -34,6 +34,16 @@ def test_get_of_a_missing_entry_exits_3_without_output(node, status, problem):
     assert (result.exit_code, result.stdout) == (3, "")
 
 
+@pytest.mark.parametrize(("last_id", "end"), [(7, "ends at entry 7"), (0, "is empty")])
+def test_get_beyond_the_end_names_the_end_and_a_command_that_waits(node, last_id, end):
+    problem = {"type": "/problems/unknown-id", "detail": "Give min_id=99.", "committed": last_id}
+    node.responses = [ScriptedResponse(json.dumps(problem).encode(), status=404)]
+    message = node.run("get", "99").stderr
+    assert end in message
+    assert message.endswith(f"replog tail --from 99 --limit 1 --url {node.url}\n")
+    assert "min_id" not in message
+
+
 @pytest.mark.parametrize(
     ("flags", "first"), [(["-f"], 91), (["-fn", "3"], 98), (["--follow", "-n0"], 101)]
 )

@@ -41,6 +41,13 @@ def test_suggestion_ignores_case_and_keeps_the_range_and_the_node(node):
     assert result.stderr.endswith(f"try:  {command}\n")
 
 
+@pytest.mark.parametrize("flags", [["--from", "5"], ["--last", "5"], ["--until", "3h"]])
+def test_suggestion_that_conflicts_with_the_range_is_left_out(node, flags):
+    result = node.run("get", "--where", "since=2h", *flags)
+    assert "--since is an option of its own" in result.stderr
+    assert (result.exit_code, suggestion(node, result)) == (0, [])
+
+
 @pytest.mark.parametrize("flags", [[], ["--from", "10"], ["--contains", "a", "--ignore-case"]])
 def test_empty_read_without_a_likely_cause_has_no_hint(node, flags):
     assert node.run("get", *flags).output == ""

@@ -130,7 +130,9 @@ def test_auditor_finds_shares_and_downloads_what_a_user_did_on_one_day(tmp_path,
         cluster.node["c"].end(signal.SIGKILL)
         limited.wait_for_text("#health", "1 of 3 nodes")
         limited.submit("#find", "topic:user-* nowhere")
-        limited.wait_for_text("#status, #range-note", "^0 found.*may lack entries after 4,500")
+        limited.wait_for_text(
+            "#status, #range-note", "^0 found.*entries after 4,500 were not searched"
+        )
         limited.close(expected="401|403")
 
 

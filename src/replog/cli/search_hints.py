@@ -14,6 +14,7 @@ from typing import NamedTuple
 _FILTER_BY_WORD = {name: name for name in ("by", "topic", "contains", "where", "since", "until")}
 _FILTER_BY_WORD |= {"author": "by", "text": "contains", "message": "contains", "field": "where"}
 _WILDCARD_PATTERN = re.compile(r"\.?\*|%")
+_PLAIN_CONDITION_PATTERN = re.compile(r"@?\w[\w.@-]*=")
 _QUOTED_PATTERN = re.compile("['\"\u2018\u201c](.+)['\"\u2019\u201d]")
 
 
@@ -41,7 +42,10 @@ class Explanation:
 def explain_empty_search(
     filters: Sequence[Filter], *, ignores_case: bool, is_topic_unused: bool
 ) -> Explanation:
-    """Name the evident mistakes or, if there are none, the filters that may be too strict."""
+    """Name the evident mistakes or, if there are none, the filters that may be too strict.
+
+    The caller must check that the command accepts the suggestion.
+    """
     hints = [_find_mistake(item) for item in filters]
     if not any(hints):
         hints = [
@@ -55,7 +59,12 @@ def explain_empty_search(
         *dict.fromkeys(new or old for new, old in zip(replacements, filters, strict=True))
     ]
     names = [item.name for item in suggestion if item.name != "where"]
-    is_usable = any(replacements) and len(names) == len(set(names))
+    new_conditions = [new.value for new in replacements if new and new.name == "where"]
+    is_usable = (
+        any(replacements)
+        and len(names) == len(set(names))
+        and all(map(_PLAIN_CONDITION_PATTERN.match, new_conditions))  # A node may refuse others.
+    )
     reasons = [*dict.fromkeys(hint.reason for hint in hints if hint)]
     return Explanation(reasons, suggestion if is_usable else [])
 

@@ -1,8 +1,8 @@
 // Explains a search that found nothing, and suggests another.
 //
 // The hints depend only on the filters, because testing a guess could scan the whole log again.
-// `replog get` has the same rules in `search_hints.py`. A hint has a `reason`, and may have a
-// `replacement` for its filter.
+// `replog get` has the same rules in `search_hints.py`, and `tests/support/empty_searches.py` tests
+// both. A hint has a `reason`, and may have a `replacement` for its filter.
 
 import { createElement, escapeControls } from './cluster.js'
 import { linkTo } from './address.js'
@@ -10,7 +10,10 @@ import { createFilters, FILTER_NAMES, filterName, formatTerms } from './filters.
 
 const WILDCARD_PATTERN = /\.?\*|%/
 const QUOTED_PATTERN = /^['"‘“](.+)['"’”]$/
+// A node may refuse a replacement of another form.
+const VALID_PATTERNS = { where: /^@?[\p{L}\w][\p{L}\w.@-]*=/u, topic: /^[^*]*\*?$/ }
 
+const isValid = ([name, value]) => VALID_PATTERNS[name]?.test(value) ?? true
 const longest = texts => texts.reduce((best, text) => (text.length > best.length ? text : best))
 const hasCase = text => text.toLowerCase() !== text.toUpperCase()
 const splitCondition = text => /^([^=]*)=(.*)/s.exec(text).slice(1)
@@ -25,7 +28,8 @@ export function createHints(filters, isRefused) {
   if (!hints.some(Boolean) && !isRefused) hints = pairs.map(findStrictness)
   const reasons = new Set(hints.filter(Boolean).map(({ reason }) => escapeControls(reason)))
   const paragraphs = [...reasons].map(reason => createElement('p', {}, reason))
-  if (!hints.some(hint => hint?.replacement)) return paragraphs
+  const replacements = hints.map(hint => hint?.replacement).filter(Boolean)
+  if (!replacements.length || !replacements.every(isValid)) return paragraphs
   try {
     const meant = createFilters(pairs.map((pair, index) => hints[index]?.replacement ?? pair))
     const href = linkTo({ filters: meant, id: null })

@@ -54,7 +54,7 @@ export class Scan {
       notes.push(`This node no longer has the entries before ${formatCount(this.firstId)}.`)
     if (this.isStale)
       notes.push(
-        `This node may lack entries after ${formatCount(this.lastId)}, so the result may be incomplete.`,
+        `This node is behind or cannot reach the master, so entries after ${formatCount(this.lastId)} were not searched.`,
       )
     return notes.join(' ')
   }
