@@ -6,11 +6,12 @@ see entries disappear, and would take an outdated entry for the latest one.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from replog.core.raft import Raft
 from replog.core.repair import CORRUPTION_ADVICE, describe_damage
-from replog.core.types import NO_ENTRY, EntryId
+from replog.core.types import NO_ENTRY, EntryId, MissingTail
 from replog.node.status import LOST_ENTRIES_REASON, NO_LOG_REASON
 
 
@@ -30,7 +31,97 @@ class IncompleteLog:
     committed_id: EntryId = NO_ENTRY
 
 
-def find_loss(core: Raft) -> IncompleteLog | None:
+class Completeness:
+    """Tracks which entries one process lacks, from its start until it stops.
+
+    Call `record_first_commit_index` whenever entries become visible, and `update` periodically and
+    before a link closes.
+
+    Attributes:
+        has_caught_up: since its start, this node has had everything that a master had committed.
+    """
+
+    def __init__(
+        self,
+        core: Raft,
+        stored_tail: MissingTail | None,
+        *,
+        store_tail: Callable[[MissingTail | None], None],
+    ) -> None:
+        """Create this before the core starts, because the core may truncate a corrupt tail.
+
+        Args:
+            stored_tail: what an earlier process was still waiting for.
+            store_tail: queues a write of that value, in order with the core's disk jobs.
+        """
+        self._core, self._stored_tail, self._store_tail = core, stored_tail, store_tail
+        self.has_caught_up = False
+        self._needs_first_commit_index = not core.state.intact_id
+        self._awaited_tail = stored_tail or MissingTail(NO_ENTRY, is_damaged=False)
+        """What this node needs before it serves reads, unless it catches up with a master first."""
+        self._store_missing_tail()
+
+    def incomplete_log(self) -> IncompleteLog | None:
+        """Return why readers must not take the visible entries for the whole log, or None."""
+        return _find_loss(self._core) or self.unfinished_copy()
+
+    def unfinished_copy(self) -> IncompleteLog | None:
+        """Return what a node that has not caught up since its start still has to copy.
+
+        A node that starts empty may replace one that served the whole log.
+        """
+        self._update_caught_up()
+        if self.has_caught_up:
+            return None
+        visible_id, through_id = self._core.state.visible_id, self._awaited_tail.last_id
+        if self._awaited_tail.is_damaged and visible_id < through_id:
+            return IncompleteLog(
+                LOST_ENTRIES_REASON, is_damaged=True, intact_id=visible_id, committed_id=through_id
+            )
+        if lacks_log(self._core):
+            reason = NO_LOG_REASON
+        elif visible_id < through_id:
+            reason = (
+                f"this node is still copying the log, and is at entry {visible_id} of {through_id}"
+            )
+        else:
+            return None
+        return IncompleteLog(reason, is_damaged=False, intact_id=visible_id)
+
+    def update(self) -> None:
+        """Record the core's progress, and store what the log lacks if that has changed."""
+        self._update_caught_up()
+        self._store_missing_tail()
+
+    def record_first_commit_index(self) -> None:
+        """Keep the master's commit index, which the core forgets when the link closes.
+
+        A later commit index would make the ordinary lag of a new node look like its first copy.
+        """
+        if self._needs_first_commit_index and not self._awaited_tail.last_id:
+            self._awaited_tail = MissingTail(self._core.state.leader_commit, is_damaged=False)
+            # Once a node knows that the log is empty, any entry that it lacks later is only lag.
+            self._needs_first_commit_index = lacks_log(self._core)
+
+    def _update_caught_up(self) -> None:
+        if not self.has_caught_up:
+            self.record_first_commit_index()
+            leader, lag = self._core.leader, self._core.follower.reads.lag
+            self.has_caught_up = lag is not None if leader is None else leader.is_serving
+
+    def _store_missing_tail(self) -> None:
+        """Record what the log lacks, which would otherwise look like lag after a restart."""
+        state, tail = self._core.state, None
+        if state.has_withdrawn_entries and self._core.leader is None:
+            tail = MissingTail(state.withdrawn_id, is_damaged=True)
+        elif not self.has_caught_up and state.applied_id < self._awaited_tail.last_id:
+            tail = self._awaited_tail
+        if tail != self._stored_tail:
+            self._stored_tail = tail
+            self._store_tail(tail)
+
+
+def _find_loss(core: Raft) -> IncompleteLog | None:
     """Return which entries are corrupt, or were lost or discarded and have not come back yet."""
     state = core.state
     if state.damage:
@@ -61,29 +152,6 @@ def _has_lost_entries(core: Raft) -> bool:
         and state.can_commit_alone
         and voter.deposed_refusal() is None
     )
-
-
-def find_unfinished_copy(
-    core: Raft, through_id: EntryId, *, is_damaged: bool
-) -> IncompleteLog | None:
-    """Return what a node that has not caught up since its start still has to copy.
-
-    A node that starts empty may replace one that served the whole log.
-
-    Args:
-        through_id: the first commit index that such a node learned or, with `is_damaged`, the last
-            entry that the node lost before its start. It is 0 for any other node.
-    """
-    visible_id = core.state.visible_id
-    if is_damaged and visible_id < through_id:
-        return IncompleteLog(LOST_ENTRIES_REASON, is_damaged, visible_id, through_id)
-    if lacks_log(core):
-        reason = NO_LOG_REASON
-    elif visible_id < through_id:
-        reason = f"this node is still copying the log, and is at entry {visible_id} of {through_id}"
-    else:
-        return None
-    return IncompleteLog(reason, is_damaged=False, intact_id=visible_id)
 
 
 def lacks_log(core: Raft) -> bool:

@@ -11,22 +11,11 @@ from typing import Final
 
 import msgspec
 
-from replog.core.types import NO_ENTRY, EntryId
+from replog.core.types import NO_ENTRY, MissingTail
 from replog.storage.files import Filesystem, replace_file, to_storage_error
 
 MISSING_TAIL_FILE_NAME: Final = "incomplete.json"
 _FILE_BYTES_MAX: Final = 4096
-
-
-class MissingTail(msgspec.Struct, frozen=True):
-    """The log is incomplete until entry `last_id` is visible.
-
-    Attributes:
-        is_damaged: this data directory once had the entries. Otherwise it has yet to copy them.
-    """
-
-    last_id: EntryId
-    is_damaged: bool
 
 
 class MissingTailFile:
