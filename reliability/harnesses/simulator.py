@@ -1,9 +1,9 @@
-"""Row 1: the guarantees hold in every history that the simulators generate.
+"""Row 1: the guarantees hold in every history that the simulator generates.
 
 PURE.
 
-Each case runs 100 seeds of one simulator. In `tests.simulator`, every fourth seed may destroy the
-last copy and checks only safety. In `raft_histories`, the nodes elect their masters.
+Each case runs 100 seeds in one mode. Every fourth seed may destroy the last copy, and checks only
+safety.
 """
 
 from __future__ import annotations
@@ -13,28 +13,18 @@ from functools import partial
 from pathlib import Path
 
 from reliability.harness import Counts, Harness, Mode, always
-from tests.core.harness.raft_histories import check_mixed_history
 from tests.simulator.history import run_mixed
 
 SEEDS = 100
 QUICK_SEEDS = 3
 
 
-def run_seeds(case: int, directory: Path, *, seeds: int = SEEDS) -> Counts:
+def run_seeds(case: int, directory: Path, *, has_failover: bool, seeds: int = SEEDS) -> Counts:
     """Run the seeds of a case, and count the events that they covered."""
     del directory
     counts: Counter[str] = Counter()
     for seed in range(case * seeds, (case + 1) * seeds):
-        counts.update(run_mixed(seed).counts)
-    return counts
-
-
-def run_elections(case: int, directory: Path, *, seeds: int = SEEDS) -> Counts:
-    """Run the seeds of a case with elected masters, and count the events that they covered."""
-    del directory
-    counts: Counter[str] = Counter()
-    for seed in range(case * seeds, (case + 1) * seeds):
-        counts.update(check_mixed_history(seed).counts)
+        counts.update(run_mixed(seed, has_failover=has_failover).counts)
     return counts
 
 
@@ -47,8 +37,8 @@ HARNESSES = (
         unit="histories",
         cases=10_000,
         per_case=SEEDS,
-        run=run_seeds,
-        quick=partial(run_seeds, 0, seeds=QUICK_SEEDS),
+        run=partial(run_seeds, has_failover=False),
+        quick=partial(run_seeds, 0, has_failover=False, seeds=QUICK_SEEDS),
         mode_of=always(Mode.FIXED),
         minutes=1.5,
         is_parallel=True,
@@ -56,13 +46,13 @@ HARNESSES = (
     Harness(
         name="elections",
         row=1,
-        guarantee="elections are safe, and succeed once faults stop",
-        method="nodes elect masters, change the membership, crash, are partitioned and lose disks",
+        guarantee="the same holds with failover, and every node recovers once faults stop",
+        method="the same simulator, in which nodes also elect masters, join, leave and move",
         unit="histories",
         cases=1_000,
         per_case=SEEDS,
-        run=run_elections,
-        quick=partial(run_elections, 0, seeds=QUICK_SEEDS),
+        run=partial(run_seeds, has_failover=True),
+        quick=partial(run_seeds, 0, has_failover=True, seeds=QUICK_SEEDS),
         mode_of=always(Mode.FAILOVER),
         minutes=3,
         is_parallel=True,

@@ -31,11 +31,11 @@ def world():
 
 def fill(world, count, *topics):
     """Append entries, cycling through these topics."""
-    end = len(world.truth) + count
+    end = len(world.committed_entries) + count
     for number in range(count):
         topic = (topics[number % len(topics)],) if topics else ()
         world.append(world.master.name, b"%d" % (end - number), topics=topic)
-    world.run_until(lambda: len(world.truth) == end)
+    world.run_until(lambda: len(world.committed_entries) == end)
 
 
 class Handler:

@@ -13,15 +13,13 @@ from replog.core.messages import Damage
 from replog.core.raft import Raft
 from replog.core.timeouts import derive_timeouts
 from replog.core.types import GENESIS, TICK_S, ticks
-from tests.core.harness.raft_histories import run_history
 from tests.core.harness.raft_scenarios import bootstrap
 from tests.core.harness.raft_world import DiskFault, RaftWorld
-from tests.simulator.raft_storage import StoredWorld
 
 
-def cluster(seed: int = 1, *, election_timeouts_s=(1.6, 1.6, 1.6), kind=RaftWorld) -> RaftWorld:
+def cluster(seed: int = 1, *, election_timeouts_s=(1.6, 1.6, 1.6)) -> RaftWorld:
     """Return an idle cluster that `a` leads."""
-    world = kind(seed, nodes=len(election_timeouts_s), late="abcde")
+    world = RaftWorld(seed, nodes=len(election_timeouts_s), late="abcde")
     world.redial, world.latency, world.disk = (10, 10), 1, 0
     for node, seconds in zip(world.nodes.values(), election_timeouts_s, strict=True):
         node.timeouts = derive_timeouts(seconds)
@@ -210,16 +208,6 @@ def test_idle_leader_stays_if_the_election_timeouts_differ(timeouts_s) -> None:
     world = cluster(election_timeouts_s=timeouts_s)
     world.run(30.0)
     assert not elections(world)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
-def test_no_guarantee_is_violated_if_the_election_timeouts_differ(seed: int) -> None:
-    timeouts_s = (8.0, 1.0, 1.6, 8.0, 1.0)[seed : seed + 3]
-    world = cluster(seed, election_timeouts_s=timeouts_s, kind=StoredWorld)
-    run_history(world, 150)
-    world.latency, world.disk = 2, 2
-    world.check_end()
 
 
 # --- causes -------------------------------------------------------------------------------------

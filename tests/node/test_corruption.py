@@ -1,7 +1,9 @@
 """Corruption of already verified data under a running node (R3, R5, R13)."""
 
 import asyncio
+import errno
 import logging
+import os
 
 import pytest
 
@@ -205,3 +207,32 @@ async def test_fetch_includes_empty_batches(nodes):
     async with await FakeMaster.connect(nodes.url("s1")) as peer:
         await peer.send(Fetch(after, after.last_id))
         assert (await peer.expect(Batches)).head == log.head
+
+
+@pytest.mark.parametrize("failover", ["new", "off"])
+async def test_cluster_resumes_without_a_restart_once_read_errors_have_passed(
+    nodes, monkeypatch, failover
+):
+    nodes.failover = failover
+    master, *secondaries = running = await start_three_nodes(nodes)
+    await until(lambda: not master.node.readiness(needs_caught_up=True), "the cluster has formed")
+    await master.stored("one")
+
+    def fail(*arguments):
+        raise OSError(errno.EIO, "Input/output error")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pread", fail)
+        for one in running:
+            one.node._executor.scrub()
+        await until(lambda: all(one.node.health().damage for one in running), "all report damage")
+
+    await wait_until_identical(master, *secondaries)
+
+    def ready_masters():
+        return [one for one in running if one.node.role is Role.MASTER and not one.node.readiness()]
+
+    await until(ready_masters, "a master accepts appends")
+    [leader] = ready_masters()
+    await leader.stored("two")
+    assert [await one.ids() for one in running] == [[1, 2]] * 3

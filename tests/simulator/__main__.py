@@ -18,6 +18,7 @@ def main() -> int:
     parser.add_argument(
         "--seeds", type=int, default=1, help="the number of consecutive seeds to run"
     )
+    parser.add_argument("--fixed-master", action="store_true", help="run without failover")
     parser.add_argument("--steps", type=int, help="the number of actions before faults stop")
     parser.add_argument("--focus", help="an action to perform more often than any other")
     parser.add_argument("--uncapped", action="store_true", help="let faults destroy the last copy")
@@ -33,6 +34,7 @@ def main() -> int:
         try:
             outcome = run(
                 seed,
+                has_failover=not arguments.fixed_master,
                 steps=arguments.steps,
                 focus=arguments.focus,
                 is_capped=not arguments.uncapped,

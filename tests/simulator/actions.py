@@ -8,22 +8,32 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from replog.core.events import LeaderTransferRequested, TrimRequested
+from replog.core.raft import RaftRole
+from replog.core.types import EntryId
 from tests.simulator import backups, takeovers, uncapped_faults
 from tests.simulator.clock import seconds
+from tests.simulator.invariants import SEGMENTS
 from tests.simulator.keyed_appends import draw_write_options
+from tests.simulator.payloads import unique_payloads
 
 if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
     from tests.simulator.world import World
 
-UNTRACED = frozenset({"append", "burst", "read", "retry", "receipt"})
+UNTRACED = frozenset({"append", "burst", "read", "retry", "receipt", "race on topics"})
 """The actions that the trace omits, because it shows the events that they cause."""
+TOPICS = ("order:1", "order:2", "stock", "price")
 
 
 def act(world: World) -> None:
     """Perform one random action, chosen by the profile's weights."""
     [name] = world.random.choices(world.action_names, cum_weights=world.action_weights)
     node = world.random.choice(world.nodes)
+    if world.profile.has_failover and world.random.random() < 0.3:
+        # The faults of masters and candidates matter most.
+        active = [n for n in world.nodes if n.core and n.core.role is not RaftRole.FOLLOWER]
+        node = world.random.choice(active or world.nodes)
     if name not in UNTRACED:
         world.add_trace(node, f"* {name}")
     HANDLERS[name](world, node)
@@ -52,6 +62,38 @@ def draw_expected_id(world: World) -> int:
     """Return the last id that a client expects, which is usually one that it could have read."""
     committed = world.checker.committed_id
     return world.random.choice((committed, committed, committed, committed + 1, committed // 2))
+
+
+def race_on_topics(world: World, _: SimNode) -> None:
+    """Send a few appends with conditions on several topics, and repeat those that have keys."""
+    random, checker = world.random, world.checker
+    for _number in range(random.randint(1, 3)):
+        number = world.clients.next_number()
+        topics = tuple(random.choices(TOPICS, k=random.randint(1, 2)))
+        conditions = {
+            topic: checker.keys.topic_end(topic, checker.committed_id) + (random.random() < 0.1)
+            for topic in random.sample(TOPICS, random.randint(1, 3))
+        }
+        messages = unique_payloads(number, entries=len(topics), size=8)
+        keys = (f"k{number}",) * len(topics) if random.random() < 0.5 else ()
+        concern, timeout = draw_write_options(random)
+        options = {"keys": keys, "topics": topics, "conditions": conditions}
+        for _attempt in range(2 if keys else 1):
+            world.clients.send(messages, concern=concern, timeout=timeout, **options)
+
+
+def trim(world: World, to: int) -> None:
+    """Ask the master to delete the segments before the one that holds `to`, as `Node.trim` does."""
+    master = world.master
+    if not master.is_leading:
+        return
+    log = master.directory.log
+    first_id = log.first_id_after_trim(EntryId(min(to, master.core.state.visible_id)))
+    record = log.latest_membership_record
+    if first_id > 1 and (record is None or record.first_id < first_id):
+        world.count("trimmed")
+        world.checker.record_trim(first_id - 1)
+        world.deliver_soon(master, lambda: master.deliver(TrimRequested(first_id)))
 
 
 def request_receipt(world: World, _: SimNode) -> None:
@@ -91,14 +133,19 @@ def restart(world: World, node: SimNode) -> None:
 
 
 def cut_connection(world: World, node: SimNode) -> None:
-    if world.network.cut(world.master, world.random.choice(world.secondaries)):
+    if world.network.cut(*_draw_pair(world)):
         world.count("cut connection")
 
 
 def pause(world: World, node: SimNode) -> None:
+    world.faults.pause(*_draw_pair(world))
+
+
+def _draw_pair(world: World) -> list[SimNode]:
+    """Return two nodes that have a link, in a random order."""
     pair = [world.master, world.random.choice(world.secondaries)]
-    world.random.shuffle(pair)
-    world.faults.pause(pair[0], pair[1])
+    is_any_pair = world.profile.has_failover and world.random.random() < 0.4
+    return world.random.sample(world.nodes if is_any_pair else pair, 2)
 
 
 def lose_power_in_sync(world: World, node: SimNode) -> None:
@@ -160,6 +207,82 @@ def scrub(world: World, node: SimNode) -> None:
         world.deliver_soon(node, node.reader.scrub)
 
 
+def fail_reads(world: World, node: SimNode) -> None:
+    """Let the reads fail on one node, or on all of them as if they shared their storage."""
+    world.faults.fail_reads(*(world.nodes if world.random.random() < 0.5 else [node]))
+
+
+def corrupt_running_node(world: World, node: SimNode) -> None:
+    if node.process is not None:
+        world.faults.corrupt(node, while_running=True)
+
+
+def lose_oldest_segments(world: World, node: SimNode) -> None:
+    """Remove segments. Sometimes ask for the copies of an entry in them while they are missing."""
+    world.faults.lose_oldest_segments(node)
+    missing_id = world.checker.nodes[node.name].view.missing_id
+    if missing_id > world.checker.trimmed_id and world.random.random() < 0.5:
+        scrub(world, node)
+        world.run_for(world.random.randint(0, seconds(0.1)))
+        world.clients.request_receipt(missing_id, concern="all", timeout=3)
+
+
+def interrupt_repair(world: World, node: SimNode) -> None:
+    """Damage a log, and change the master or break its link while the repair is under way."""
+    random = world.random
+    random.choice((world.faults.corrupt, world.faults.lose_oldest_segments))(node)
+    if node.process is None:
+        world.start(node)
+    for _ in node.disk.cached_files(SEGMENTS):
+        scrub(world, node)
+    phase = random.choice(("is_fetching", "is_storing_repair"))
+    if not world.clock.wait_for(
+        lambda: node.core and getattr(node.core.state.repair, phase), within=seconds(1.0)
+    ):
+        return
+    world.count("repair interrupted")
+    if world.profile.has_failover and random.random() < 0.5:
+        transfer_leadership(world, node)
+    elif node is world.master or random.random() < 0.3:
+        world.faults.kill(world.master)
+    else:
+        world.network.cut(world.master, node)
+
+
+def end_outages(world: World, _: SimNode) -> None:
+    """Wait for a master. Otherwise most of a history with failover would pass without one."""
+    world.end_outages()
+    world.clock.wait_for(lambda: world.is_serving, within=seconds(3.0))
+
+
+def transfer_leadership(world: World, _: SimNode) -> None:
+    master = world.master
+    world.deliver_soon(master, lambda: master.deliver(LeaderTransferRequested()))
+
+
+def ask_replaced_master(world: World, _: SimNode) -> None:
+    """Cut off the master, append at its successor, and ask the old master about that append.
+
+    Random faults rarely leave a replaced master in office for long enough to be asked.
+    """
+    old, clients = world.master, world.clients
+    for other in world.secondaries:
+        world.network.cut(old, other)
+    isolate(world, old)
+    if not world.clock.wait_for(
+        lambda: world.master is not old and world.is_serving, within=seconds(2.0)
+    ):
+        return
+    for _number in range(2):
+        append = clients.keyed_appends.create(entries=1, size=8, expect=world.checker.committed_id)
+        clients.keyed_appends.send(append, concern="majority", timeout=None, node=world.master)
+        world.run_for(seconds(0.1))
+    if old.is_leading:
+        world.count("replaced master asked")
+        clients.keyed_appends.send(append, concern="majority", timeout=None, node=old)
+        clients.read(old, is_linearizable=True, timeout=100)
+
+
 HANDLERS: dict[str, Callable[[World, SimNode], None]] = {
     "append": append,
     "burst": burst,
@@ -181,7 +304,7 @@ HANDLERS: dict[str, Callable[[World, SimNode], None]] = {
     "wipe": lambda world, node: world.faults.wipe(node),
     "corrupt disk": lambda world, node: world.faults.corrupt(node),
     "lose tail": lambda world, node: world.faults.lose_tail(node),
-    "lose oldest segments": lambda world, node: world.faults.lose_oldest_segments(node),
+    "lose oldest segments": lose_oldest_segments,
     "lose tail with a lagging secondary": lambda world, node: (
         world.faults.lose_tail_with_lagging_secondary()
     ),
@@ -202,6 +325,22 @@ HANDLERS: dict[str, Callable[[World, SimNode], None]] = {
     "roll back to a backup": backups.roll_back,
     "restore from a secondary": backups.restore,
     "hang reads": backups.hang_reads,
+    "fail reads": fail_reads,
+    "corrupt a running node": corrupt_running_node,
+    "interrupt a repair": interrupt_repair,
+    "suspend": lambda world, node: world.faults.suspend(node),
+    "race on topics": race_on_topics,
+    "acquire a lease": lambda world, node: world.leases.acquire(),
+    "trim": lambda world, node: trim(world, world.random.randint(0, world.checker.committed_id)),
+    "end all outages": end_outages,
+    "transfer the leadership": transfer_leadership,
+    "ask a replaced master": ask_replaced_master,
+    "add a node": lambda world, node: world.membership.add(),
+    "remove a node": lambda world, node: world.membership.remove(node),
+    "move a node": lambda world, node: world.membership.move(node),
+    "swap two volumes": lambda world, node: world.membership.swap_volumes(),
+    "wipe two": lambda world, node: world.faults.wipe(*world.random.sample(world.nodes, 2)),
+    "lose all tails": lambda world, node: world.faults.lose_all_tails(),
     "corrupt any file": uncapped_faults.corrupt,
     "lose any tail": uncapped_faults.lose_tail,
     "ignore syncs": uncapped_faults.ignore_syncs,

@@ -43,6 +43,16 @@ class Clock:
             self.run_next()
         self.now = max(self.now, time)
 
+    def wait_for(self, condition: Callable[[], object], *, within: int) -> bool:
+        """Run callbacks until `condition` holds, and return False if that takes too long."""
+        deadline = self.now + within
+        while not condition():
+            if not self._queue or self._queue[0][0] > deadline:
+                self.now = deadline
+                return False
+            self.run_next()
+        return True
+
     def run_next(self) -> None:
         self.now, _, callback = heappop(self._queue)
         callback()

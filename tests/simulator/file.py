@@ -34,7 +34,7 @@ class SimFile:
 
     def read_at(self, offset: int, size: int) -> bytes:
         self._check()
-        return bytes(self._inode.cached[offset : offset + size])
+        return self._filesystem.read(self._inode, self._path, offset, size)
 
     def write_at(self, offset: int, data: bytes) -> None:
         self._check(writing=True)

@@ -61,7 +61,7 @@ class FreshnessChecker:
         """Check that a response meets the read's freshness requirement and timeout.
 
         Args:
-            is_stopping: Whether the node is stopping or its disk has failed.
+            is_stopping: Whether the node is stopping or stepping down, or its disk has failed.
             tick_max: The longest time between two ticks of a node, in clock units.
         """
         visible_id = answer.committed_id
@@ -74,7 +74,7 @@ class FreshnessChecker:
                     "before the "
                     "reported lag",
                 )
-        if read.timeout is not None and read.requires_freshness:
+        if read.timeout is not None and read.requires_freshness and not read.was_suspended:
             until = (
                 read.sent_at
                 + self._longest_real_duration((read.timeout + 2) * UNITS_PER_TICK)

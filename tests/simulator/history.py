@@ -7,16 +7,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from replog.core.effects import Refused
+from replog.core.effects import Stored
 from tests.simulator.actions import act
-from tests.simulator.clock import seconds
-from tests.simulator.invariants import SEGMENTS
+from tests.simulator.clock import UNITS_PER_SECOND, seconds
 from tests.simulator.profile import draw_profile
 from tests.simulator.reader_threads import read_lines
 from tests.simulator.requests import Append, Read
 from tests.simulator.rng import FastRandom
 from tests.simulator.shell import SimNode
-from tests.simulator.violation import Violation, raise_violation
+from tests.simulator.violation import raise_violation
 from tests.simulator.world import Trace, World
 
 RECOVERY_TIMEOUT = seconds(60.0)
@@ -37,6 +36,7 @@ class Outcome:
 def run(
     seed: int,
     *,
+    has_failover: bool,
     steps: int | None = None,
     focus: str | None = None,
     is_capped: bool = True,
@@ -48,10 +48,17 @@ def run(
         AssertionError: A guarantee or an internal assertion failed. The exception's note contains
             the command that replays the history.
     """
+    random = FastRandom(seed)
+    profile = draw_profile(
+        random, has_failover=has_failover, steps=steps, focus=focus, is_capped=is_capped
+    )
+    world = World(random, profile, trace)
+    world.add_trace(None, f"seed {seed}: {profile}")
     try:
-        world = _simulate(seed, steps=steps, focus=focus, is_capped=is_capped, trace=trace)
+        _simulate(world)
     except Exception as error:
-        options = "" if steps is None else f" --steps {steps}"
+        options = "" if has_failover else " --fixed-master"
+        options += "" if steps is None else f" --steps {steps}"
         options += "" if focus is None else f' --focus "{focus}"'
         options += "" if is_capped else " --uncapped"
         error.add_note(
@@ -63,29 +70,23 @@ def run(
     )
 
 
-def run_mixed(seed: int) -> Outcome:
+def run_mixed(seed: int, *, has_failover: bool) -> Outcome:
     """Run a history, every fourth one uncapped."""
-    return run(seed, is_capped=seed % 4 != 3)
+    return run(seed, has_failover=has_failover, is_capped=seed % 4 != 3)
 
 
-def _simulate(
-    seed: int, *, steps: int | None, focus: str | None, is_capped: bool, trace: Trace | None
-) -> World:
-    random = FastRandom(seed)
-    profile = draw_profile(random, steps=steps, focus=focus, is_capped=is_capped)
-    world = World(random, profile, trace)
-    if trace is not None:
-        world.add_trace(None, f"seed {seed}: {world.profile}")
+def _simulate(world: World) -> None:
     for node in world.nodes:
         world.start_later(node, within=2000)
+    if world.profile.starts_after_bootstrap:
+        world.clock.wait_for(lambda: world.membership.is_stable, within=seconds(10.0))
     for _ in range(world.profile.steps):
-        world.run_until(world.clock.now + random.randint(*world.profile.gap))
+        world.run_for(world.random.randint(*world.profile.gap))
         act(world)
-    if is_capped:
-        _check_recovery(world)
+    if world.profile.is_capped:
+        check_recovery(world)
     else:
         _check_safety(world)
-    return world
 
 
 def _check_safety(world: World) -> None:
@@ -98,21 +99,22 @@ def _check_safety(world: World) -> None:
     world.run_for(seconds(1.0))
 
 
-def _check_recovery(world: World) -> None:
+def check_recovery(world: World) -> None:
     """Stop all faults, and check that requests finish and the logs converge (P9)."""
     world.stop_faults()
     deadline = world.clock.now + RECOVERY_TIMEOUT
     append: Append | None = None
-    while append is None or append.outcome is None or isinstance(append.outcome, Refused):
+    while append is None or not isinstance(append.outcome, Stored):
         if append is None or append.request not in world.clients.waiting:
             world.run_until(world.clock.now + RETRY_INTERVAL)
             append = world.clients.append(concern="all")
-        _step_before_deadline(world, deadline, f"{append} has no response")
+        _step_before_deadline(world, deadline, "no append with w=all succeeds")
     _retry_keyed_appends(world)
     while not _has_converged(world) or world.clients.waiting_requests():
         _step_before_deadline(world, deadline, "the logs differ or a request is still waiting")
-    _check_linearizable_reads(world, deadline)
     _check_final_state(world)
+    _check_linearizable_reads(world, deadline)
+    world.clients.check_no_read_waits()
 
 
 def _retry_keyed_appends(world: World) -> None:
@@ -130,7 +132,7 @@ def _retry_keyed_appends(world: World) -> None:
 
 def _check_linearizable_reads(world: World, deadline: int) -> None:
     """Check that every node can serve a fresh read of the committed log."""
-    reads: dict[str, Read | None] = {node.name: None for node in world.nodes}
+    reads: dict[str, Read | None] = {node.name: None for node in _members(world)}
     while not all(read is not None and _is_met(read) for read in reads.values()):
         retry_on = [name for name, read in reads.items() if _needs_retry(world, read)]
         if retry_on:
@@ -153,43 +155,67 @@ def _needs_retry(world: World, read: Read | None) -> bool:
 
 def _step_before_deadline(world: World, deadline: int, problem: str) -> None:
     if world.clock.now >= deadline:
-        states = "; ".join(_describe_node(world, node) for node in world.nodes)
-        states += f"; waiting: {world.clients.waiting_requests()}"
-        raise Violation(
-            f"P9: {RECOVERY_TIMEOUT / 10_000} s after the last fault, {problem}: {states}"
+        timeout_s = RECOVERY_TIMEOUT / UNITS_PER_SECOND
+        raise_violation(
+            "P9", f"{timeout_s} s after the last fault, {problem}{describe_nodes(world)}"
         )
     world.clock.run_next()
 
 
-def _describe_node(world: World, node: SimNode) -> str:
+def describe_nodes(world: World) -> str:
+    waiting = [request.request for request in world.clients.waiting_requests()]
+    return "".join(map(_describe_node, world.nodes)) + f"\nThe requests {waiting} are waiting."
+
+
+def _describe_node(node: SimNode) -> str:
     if node.directory is None:
-        return f"{node.name} is down"
-    log, visible_id = node.directory.log, world.checker.nodes[node.name].visible_id
-    return f"{node.name} holds {log.durable}, visible id {visible_id}, damage {log.damage}"
+        return f"\n{node.name} is down"
+    log, core, incomplete = node.directory.log, node.core, node.completeness.incomplete_log()
+    return (
+        f"\n{node.node_id} is {core.role.name} in epoch {core.epoch} ({core.state.phase.name}), "
+        f"voters {sorted(core.voters)}, holds {log.first_id} to {log.durable}, shows "
+        f"{core.state.visible_id}{f'; {incomplete.reason[:120]}' if incomplete else ''}"
+    )
+
+
+def _members(world: World) -> list[SimNode]:
+    """Return the nodes in the master's membership, which a removal may not have changed."""
+    members = world.membership.committed
+    if members is None:
+        return world.membership.nodes
+    return [world.membership.node_of(member.node_id) for member in members.nodes]
 
 
 def _has_converged(world: World) -> bool:
-    """Whether all nodes have the same intact log and have made all of it visible."""
-    heads = set()
-    for node in world.nodes:
+    """Whether all members vote, have the same intact log, and present all of it."""
+    master = world.master
+    if not world.is_serving or not world.is_idle(master):
+        return False
+    if world.profile.has_failover and not (
+        world.membership.is_stable and master.core.leader.members is world.membership.committed
+    ):
+        return False
+    logs = set()
+    for node in _members(world):
         if node.directory is None or node.directory.log.damage or node.directory.log.missing_range:
             return False
-        heads.add(node.directory.log.durable)
-        record = world.checker.nodes[node.name]
-        if record.visible_id != node.directory.log.durable.last_id:
+        log, record = node.directory.log, world.checker.nodes[node.name]
+        logs.add((log.first_id, log.durable))
+        if record.visible_id != log.durable.last_id or not world.is_idle(node):
             return False
-        if record.is_corrupt:
-            world.checker.check_disk(node.name)
+        world.checker.check_disk(node.name)
+        if record.is_corrupt or record.view.missing_id > world.checker.trimmed_id:
             return False
-    return len(heads) == 1
+        if node.completeness.incomplete_log() is not None:
+            return False
+    return len(logs) == 1
 
 
 def _check_final_state(world: World) -> None:
     """Check the bytes of every disk for all entries that were guaranteed to survive."""
     checker = world.checker
-    world.clients.check_no_read_waits()
     contents = set()
-    for node in world.nodes:
+    for node in _members(world):
         checker.check_disk(node.name)
         if checker.nodes[node.name].is_corrupt:
             raise_violation("P9", f"{node.name} has not repaired its log")
@@ -197,10 +223,11 @@ def _check_final_state(world: World) -> None:
             read_lines(node, checker.committed_id), checker.committed_id
         ):
             raise_violation("P5", f"the log of {node.name} differs from the committed log")
-        files = node.disk.durable_files(SEGMENTS)
+        files = checker.nodes[node.name].view.files()
         contents.add(tuple((name, bytes(inode.durable)) for name, inode in files))
     if len(contents) != 1:
         raise_violation("P7", "the nodes have equal heads but different files")
+    world.leases.check_final_state(world.master)
     for append in world.clients.stored:
         assert append.first_id is not None
         stored = tuple(checker.messages[append.first_id - 1 : append.last_id])

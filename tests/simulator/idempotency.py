@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from replog.core.effects import AppendPending, RefusalReason, Refused, Stored
+from replog.core.effects import AppendOutcome, AppendPending, RefusalReason, Refused, Stored
 from tests.simulator.payloads import COMMON_PAYLOADS
 from tests.simulator.reader import ParsedBatch
 from tests.simulator.requests import Append
@@ -29,6 +29,7 @@ class IdempotencyChecker:
     Attributes:
         messages: The messages of the committed log.
         window: The number of recent entries within which a key must be unique.
+        trimmed_id: The last entry whose key and topic a trim may have deleted.
         attempts: Every append that ever carried a message.
         key_of: The key of each message that has one.
         ids_of, key_at: The keys of the committed log, indexed by key and by id.
@@ -36,6 +37,7 @@ class IdempotencyChecker:
 
     messages: list[bytes]
     window: int = 0
+    trimmed_id: int = 0
     attempts: dict[bytes, list[Append]] = field(default_factory=dict)
     key_of: dict[bytes, str] = field(default_factory=dict)
     ids_of: dict[str, list[int]] = field(default_factory=dict)
@@ -70,6 +72,7 @@ class IdempotencyChecker:
         for entry_id, key in batch.keys:
             in_batch.setdefault(key, []).append(entry_id)
         self._check_conditions(batch)
+        self._check_authors(batch)
         stored = dict(batch.keys)
         for entry_id, message in enumerate(batch.messages, batch.first_id):
             self.committed_at[entry_id] = now
@@ -80,12 +83,17 @@ class IdempotencyChecker:
             if len(ids) != 1 and (len(ids) != 2 or not self._share_one_key(key, ids[0], ids[1])):
                 raise_violation("P6", f"key {key} occurs at ids {ids} in one batch")
             before = self.ids_of.setdefault(key, [])
-            if before and ids[0] - before[-1] <= self.window:
+            if before and before[-1] > self.trimmed_id and ids[0] - before[-1] <= self.window:
                 raise_violation(
                     "P6", f"key {key} occurs at ids {before} and {ids}; the window is {self.window}"
                 )
             before += ids
             self.key_at.update((entry_id, key) for entry_id in ids)
+
+    def _check_authors(self, batch: ParsedBatch) -> None:
+        for message, author in zip(batch.messages, batch.authors, strict=True):
+            if all(attempt.author != author for attempt in self.attempts[message]):
+                raise_violation("P1", f"{message!r} is stored with the author {author}")
 
     def topic_end(self, topic: str, last_id: int) -> int:
         """Return the last entry of a topic up to `last_id`, or 0."""
@@ -93,12 +101,15 @@ class IdempotencyChecker:
 
     def _unmet_conditions(self, append: Append, last_id: int) -> dict[str, int]:
         """Return the end of each topic whose condition fails in the log up to `last_id`."""
-        ends = {topic: self.topic_end(topic, last_id) for topic in append.conditions}
         return {
-            topic: end
-            for topic, end in ends.items()
-            if not end <= append.conditions[topic] <= last_id
+            topic: self.topic_end(topic, last_id)
+            for topic, expected in append.conditions.items()
+            if expected > last_id or self._has_later_entry(topic, expected, last_id)
         }
+
+    def _has_later_entry(self, topic: str, expected: int, last_id: int) -> bool:
+        """Whether a topic has an entry after `expected`. For 0, trimmed entries do not count."""
+        return self.topic_end(topic, last_id) > (expected or self.trimmed_id)
 
     def _check_conditions(self, batch: ParsedBatch) -> None:
         """Record the batch's topics, and check that each append in it met its topic conditions."""
@@ -132,9 +143,13 @@ class IdempotencyChecker:
             )
         )
 
+    @property
+    def _window_start(self) -> int:
+        return max(len(self.messages) - self.window, self.trimmed_id) + 1
+
     def ids_in_window(self, append: Append) -> Iterable[int]:
         """Return the id of the latest use in the window of each of the append's keys."""
-        window_start = len(self.messages) - self.window + 1
+        window_start = self._window_start
         for key in append.keys:
             ids = self.ids_of.get(key) if key is not None else None
             if ids and ids[-1] >= window_start:
@@ -148,10 +163,7 @@ class IdempotencyChecker:
         append.first_id = first_id
         if append.last_id != last_id:
             raise_violation("P6", f"{append} received {outcome}")
-        if last_id > len(self.messages):
-            is_unknown = isinstance(outcome, AppendPending)  # the disk failed before the commit
-            if not is_unknown:
-                raise_violation("P6", f"{append} received {outcome}, which is not committed")
+        if isinstance(outcome, AppendPending) and outcome.in_doubt_reason is not None:
             return
         if not self.holds(append, first_id):
             raise_violation(
@@ -185,7 +197,7 @@ class IdempotencyChecker:
                     "P6", f"{append} received {outcome}, but it equals the stored append"
                 )
         elif outcome.reason in REFUSALS_AFTER_KEY_LOOKUP:
-            ids = list(self.ids_in_window(append))
+            ids = [one for one in self.ids_in_window(append) if one <= append.committed_id]
             if ids:
                 raise_violation(
                     "P6", f"{append} received {outcome}, but its keys are stored at ids {ids}"
@@ -197,7 +209,7 @@ class IdempotencyChecker:
         for index, key in enumerate(append.keys):
             if key is not None:
                 indexes.setdefault(key, []).append(index)
-        window_start = len(self.messages) - self.window + 1
+        window_start = self._window_start
         first_ids: set[int] = set()
         is_known = False
         for key, expected in indexes.items():
@@ -211,30 +223,31 @@ class IdempotencyChecker:
             )
         return is_known and len(first_ids) == 1 and self.holds(append, first_ids.pop())
 
-    def check_condition_response(
-        self, append: Append, outcome: Stored | AppendPending | Refused, ends_at: int
-    ) -> None:
-        """Check the response to a conditional append. The durable log ends at `ends_at`."""
-        expect = append.expect
-        is_refused = isinstance(outcome, Refused)
+    def check_condition_response(self, append: Append, outcome: AppendOutcome) -> None:
+        """Check that a condition was judged by a committed log at least as new as the request."""
+        if not isinstance(outcome, Refused):
+            if not outcome.is_replayed and append.expect not in (None, outcome.first_id - 1):
+                raise_violation("P6", f"{append} received {outcome}")
+            return
+        if outcome.reason is not RefusalReason.PRECONDITION_FAILED:
+            return
+        last_ids = range(append.committed_id, len(self.messages) + 1)
         if append.conditions:
-            if is_refused and outcome.reason is RefusalReason.PRECONDITION_FAILED:
-                unmet = self._unmet_conditions(append, ends_at)
-                if not unmet or outcome.topics != unmet:
-                    raise_violation(
-                        "P6", f"{append} received {outcome}, but the unmet topics are {unmet}"
-                    )
-        elif is_refused:
-            if outcome.reason is RefusalReason.PRECONDITION_FAILED:
-                if expect is None:
-                    raise_violation("P6", f"{append} received {outcome}")
-                if outcome.last_id == expect:
-                    raise_violation("P6", f"{append} received {outcome}")
-                if outcome.last_id != ends_at:
-                    raise_violation(
-                        "P6",
-                        f"{append} received {outcome}, but the master's durable log ends at "
-                        f"{ends_at}",
-                    )
-        elif expect is not None and not outcome.is_replayed and outcome.first_id != expect + 1:
-            raise_violation("P6", f"{append} received {outcome}")
+            is_justified = any(self._explains(append, outcome.topics, one) for one in last_ids)
+        else:
+            is_unmet = append.expect not in (None, outcome.last_id)
+            is_justified = is_unmet and outcome.last_id in last_ids
+        if not is_justified:
+            raise_violation("P6", f"{append} received {outcome}, but the log ended in {last_ids}")
+
+    def _explains(self, append: Append, reported: dict[str, int], last_id: int) -> bool:
+        """Whether exactly the `reported` topics fail their conditions in the log up to `last_id`.
+
+        The master may or may not have applied a trim yet.
+        """
+        for topic, end in reported.items():
+            actual = self.topic_end(topic, last_id)
+            is_right = end == actual or (end == 0 and actual <= self.trimmed_id)
+            if not is_right or end <= append.conditions[topic] <= last_id:
+                return False
+        return bool(reported) and self._unmet_conditions(append, last_id).keys() <= reported.keys()

@@ -22,12 +22,15 @@ from tests.simulator.freshness import FreshnessChecker
 from tests.simulator.idempotency import IdempotencyChecker
 from tests.simulator.node_record import NodeRecord
 from tests.simulator.payloads import COMMON_PAYLOADS, CommonPayloadChecker
-from tests.simulator.reader import GENESIS_HASH, DurableView, ParsedBatch, scan
-from tests.simulator.requests import Append, Receipt
+from tests.simulator.reader import GENESIS_HASH, DurableView, Lines, ParsedBatch, scan
+from tests.simulator.requests import AckRequest, Append, Receipt
 from tests.simulator.violation import raise_violation
 
 SEGMENTS = "/data/segments"
 QUARANTINE = "/data/quarantine"
+
+REFUSALS_OF_ONE_ATTEMPT = frozenset({RefusalReason.DISK_FULL, RefusalReason.NO_QUORUM})
+"""The refusals after which a client retries, so they claim nothing about earlier attempts."""
 
 _last_id = attrgetter("last_id")
 
@@ -40,6 +43,9 @@ class Checker:
         batches: The batches that have entries, by hash. Their `prev` skips empty batches.
         last_nonempty_hash: Maps the hash of an empty batch to that of the last non-empty batch
             before it.
+        trimmed_id: The last id that an operator has asked a master to trim.
+        lost_oldest_id: The last id of the oldest segments that any disk has lost.
+        log_id: The id of the first log in which a node presented entries.
     """
 
     nodes: dict[str, NodeRecord] = field(default_factory=dict)
@@ -54,6 +60,9 @@ class Checker:
     line_ends: list[int] = field(default_factory=lambda: [0])
     epoch_owner: dict[int, str] = field(default_factory=dict)
     last_segment_by_head: dict[bytes, tuple[str, bytes]] = field(default_factory=dict)
+    trimmed_id: int = 0
+    lost_oldest_id: int = 0
+    log_id: str | None = None
     keys: IdempotencyChecker = field(init=False)
     freshness: FreshnessChecker = field(default_factory=FreshnessChecker)
     common_payloads: CommonPayloadChecker = field(default_factory=CommonPayloadChecker)
@@ -68,10 +77,16 @@ class Checker:
     def committed_id(self) -> int:
         return self.committed_batches[-1].last_id if self.committed_batches else 0
 
-    def matches_committed_lines(self, lines: bytes | None, last_id: int) -> bool:
+    def matches_committed_lines(self, lines: Lines | None, last_id: int) -> bool:
         """Whether `lines` equal the committed log up to `last_id`."""
-        stop = self.line_ends[last_id]
-        return lines is not None and len(lines) == stop and self.committed_lines.startswith(lines)
+        if lines is None:
+            return False
+        start, stop = self.line_ends[lines.first_id - 1], self.line_ends[last_id]
+        return self.committed_lines[start:stop] == lines.data
+
+    def record_trim(self, last_id: int) -> None:
+        """Record that any node may delete the entries up to `last_id`, with their keys."""
+        self.trimmed_id = self.keys.trimmed_id = max(self.trimmed_id, last_id)
 
     # --- batches ------------------------------------------------------------------------
 
@@ -117,19 +132,25 @@ class Checker:
     def check_disk(self, name: str) -> None:
         """Check that a disk's durable image still has every committed batch that it once had."""
         record = self.nodes[name]
-        if record.retained_id <= record.view.missing_id:
-            record.retained_id = 0  # the segments that held those entries were removed
         for batch in record.view.refresh():
             self._register(batch)
+        if record.retained_id <= max(record.view.missing_id, self.trimmed_id):
+            record.retained_id = 0  # the segments that held those entries may be gone
         if record.is_corrupt:  # a restored backup is also marked as corrupt
-            record.is_corrupt = not self._holds_committed_prefix(record)
+            is_repaired = record.view.is_intact and self._holds_committed_prefix(record)
+            record.is_corrupt = record.has_read_errors or not is_repaired
+        if not record.is_corrupt and record.view.missing_id > max(
+            self.trimmed_id, self.lost_oldest_id
+        ):
+            raise_violation("P2", f"{name} deleted the entries up to {record.view.missing_id}")
         if not record.is_corrupt:
             self._check_committed_prefix(record)
         if not record.view.is_readable:
             return  # A write became durable during its rollback, so no node counts it.
         while record.retained_id < min(self.committed_id, record.view.last_id):
+            after_id = max(record.retained_id, record.view.missing_id - 1)
             following = self.committed_batches[
-                bisect_right(self.committed_batches, record.retained_id, key=_last_id)
+                bisect_right(self.committed_batches, after_id, key=_last_id)
             ]
             if record.view.ends.get(following.last_id) != following.hash:
                 break
@@ -138,15 +159,23 @@ class Checker:
     def check_truncation(self, name: str) -> None:
         """Check that data truncated from a log is durably stored in the quarantine (R14)."""
         record = self.nodes[name]
-        before = set(record.view.ends.values())
+        before = {end for last_id, end in record.view.ends.items() if last_id > self.trimmed_id}
         self.check_disk(name)
         truncated = before.difference(record.view.ends.values())
         quarantined = [bytes(file.durable) for _, file in record.disk.durable_files(QUARANTINE)]
+        if not record.view.last_id:  # the node discarded a log that was trimmed elsewhere
+            record.visible_id = record.visible_id_before_kill = record.read_floor_id = 0
         for each in truncated if not record.is_corrupt else ():
             if not any(each.hex().encode() in file for file in quarantined):
                 raise_violation(
                     "R14", f"{name} truncated {self.batches[each]} without quarantining it"
                 )
+
+    def holds_whole_log(self, name: str) -> bool:
+        """Whether a disk holds every committed entry that was not trimmed."""
+        view = self.nodes[name].view
+        has_end = view.ends.get(self.committed_id) == self.committed_hashes[self.committed_id]
+        return has_end and view.missing_id <= self.trimmed_id
 
     def _holds_committed_prefix(self, record: NodeRecord) -> bool:
         return (
@@ -177,6 +206,12 @@ class Checker:
         batches.reverse()
         return batches
 
+    def hash_at(self, head: bytes, last_id: int) -> bytes:
+        """Return the hash of the last batch up to `last_id` in the chain that ends at `head`."""
+        head = self.last_nonempty_hash.get(head, head)
+        above = self.chain(head, last_id)
+        return above[0].prev if above else head
+
     def _uncommitted_batches(self, head: bytes) -> list[ParsedBatch]:
         """Return the batches between the committed log and `head`, oldest first."""
         batches: list[ParsedBatch] = []
@@ -196,7 +231,7 @@ class Checker:
     def check_master_visibility(self, name: str, visible_id: int, head: bytes, now: int) -> None:
         """Record that the master has made entries up to `visible_id` visible.
 
-        Its durable log up to `head` is committed (R7) and becomes the reference for later checks.
+        Its log up to `head` is committed (R7) and becomes the reference for later checks.
         Damage may hide a part of it for a while (R13).
         """
         record = self.nodes[name]
@@ -246,9 +281,7 @@ class Checker:
                 raise_violation("P5", f"{name} made part of a batch visible")
             record.visible_id = committed_id
             return
-        head = self.last_nonempty_hash.get(head, head)
-        above = self.chain(head, committed_id)
-        below = above[0].prev if above else head
+        below = self.hash_at(head, committed_id)
         batch = self.batches.get(below)
         if (batch.last_id if batch else 0) != committed_id:
             raise_violation(
@@ -271,7 +304,7 @@ class Checker:
         record.visible_id = committed_id
 
     def read_answered(
-        self, name: str, *, committed_id: int, has_master: bool, floor: int, lines: bytes | None
+        self, name: str, *, committed_id: int, has_master: bool, floor: int, lines: Lines | None
     ) -> None:
         """Check the `lines` of a read against `floor`, the id that P4 guaranteed at its start."""
         record = self.nodes[name]
@@ -297,6 +330,32 @@ class Checker:
                 "P5", f"a read of {name} up to {committed_id} differs from the committed log"
             )
 
+    def check_presented_as_whole(
+        self, name: str, *, log_id: str | None, first_id: int, visible_id: int, stored_id: int
+    ) -> None:
+        """Check that a node presents no shortened or different log as the whole one.
+
+        Args:
+            first_id: The log start that the node takes for the result of trims.
+            stored_id: The last intact entry on its disk. After a power loss, the node may wait for
+                a master before it shows these entries again.
+        """
+        record = self.nodes[name]
+        if visible_id and self.log_id is None:
+            self.log_id = log_id
+        if self.log_id not in (None, log_id):
+            raise_violation("R9", f"{name} presents {log_id} as the log, which is {self.log_id}")
+        if first_id > self.trimmed_id + 1:
+            raise_violation("P5", f"{name} presents a log that starts at {first_id} as whole")
+        if visible_id >= record.presented_id:
+            record.presented_id, record.may_lag = visible_id, False
+        elif not record.may_lag or stored_id < record.presented_id:
+            raise_violation(
+                "P3",
+                f"{name} presents a log that ends at {visible_id} as whole, although it presented "
+                f"id {record.presented_id} before",
+            )
+
     def record_request(self, append: Append) -> None:
         """Record an append request, which may be a retry."""
         self.keys.record_request(append)
@@ -305,24 +364,22 @@ class Checker:
     # --- responses ----------------------------------------------------------------------
 
     def append_answered(
-        self, append: Append, outcome: AppendOutcome, *, nodes: int, excused: set[str]
+        self, append: Append, outcome: AppendOutcome, *, excused: set[str], is_replaced: bool
     ) -> None:
         """Check an append's response against the disks.
 
         `excused` lists nodes that were wiped or corrupted before the master could know that their
-        link was gone. Their acknowledgements were true when they were sent.
+        link was gone. Their acknowledgements were true when they were sent. `is_replaced` means
+        that a later master exists.
         """
         if append.outcome is not None:
             raise_violation("P3", f"request {append.request} received two responses")
         append.outcome = outcome
         if isinstance(outcome, Refused):
-            self._check_refused(append, outcome)
+            self._check_refused(append, outcome, is_replaced=is_replaced)
             return
-        if append.required is None:
-            raise_violation(
-                "P3", f"the invalid write concern {append.concern} was accepted by {nodes} nodes"
-            )
-        assert append.required is not None
+        if append.copies_min is None:
+            raise_violation("P3", f"the invalid write concern {append.concern} was accepted")
         if append.keys:
             self.keys.check_response(append, outcome)
         if (outcome.first_id, outcome.last_id) != (append.first_id, append.last_id):
@@ -330,8 +387,8 @@ class Checker:
         if isinstance(outcome, Stored):
             self._check_copies(append, outcome, self.holders(append) | excused)
 
-    def _check_copies(self, request: Append | Receipt, outcome: Stored, holders: set[str]) -> None:
-        is_enough = request.required is not None and outcome.acks >= request.required
+    def _check_copies(self, request: AckRequest, outcome: Stored, holders: set[str]) -> None:
+        is_enough = request.copies_min is not None and outcome.acks >= request.copies_min
         if not is_enough:
             raise_violation("P2", f"{request} received {outcome}")
         if len(holders) < outcome.acks:
@@ -339,16 +396,18 @@ class Checker:
                 "P2", f"{request} received {outcome}, but only {sorted(holders)} hold it durably"
             )
 
-    def _check_refused(self, append: Append, outcome: Refused) -> None:
+    def _check_refused(self, append: Append, outcome: Refused, *, is_replaced: bool) -> None:
         self.common_payloads.record_refusal(append)
         for message in (each for each in append.messages if each not in COMMON_PAYLOADS):
             is_allowed = message not in self.batches_by_message or self.keys.may_be_stored(message)
             if not is_allowed:
                 raise_violation("P3", f"{message!r} was refused but is stored")
-        if append.keys:
+        # A master that has been replaced, or cannot read its log, may not know the key.
+        may_lack_key = self.nodes[append.node].has_read_errors or is_replaced
+        if append.keys and not (may_lack_key and outcome.reason in REFUSALS_OF_ONE_ATTEMPT):
             self.keys.check_refusal(append, outcome)
         is_bad_concern = outcome.reason is RefusalReason.BAD_WRITE_CONCERN
-        if is_bad_concern and append.required is not None:
+        if is_bad_concern and None not in append.required_copies:
             raise_violation("R10", f"the valid write concern {append.concern} was refused")
 
     def receipt_answered(
@@ -357,20 +416,15 @@ class Checker:
         """Check a response that says how many nodes hold an entry."""
         if isinstance(outcome, Refused):
             record = self.nodes[master]
-            self.check_disk(master)
-            exists = 1 <= receipt.id <= record.retained_id and not record.is_corrupt
-            is_bad_concern = receipt.required is None
+            exists = 1 <= receipt.id <= receipt.committed_id and not record.is_corrupt
+            is_bad_concern = None in receipt.required_copies
             is_justified = (outcome.reason is RefusalReason.UNKNOWN_ID and not exists) or (
                 outcome.reason is RefusalReason.BAD_WRITE_CONCERN and is_bad_concern
             )
             may_be_in_flight = receipt.id > record.visible_id
             is_justified |= outcome.reason is RefusalReason.NOT_READY and may_be_in_flight
             if not is_justified:
-                raise_violation(
-                    "P2",
-                    f"{receipt} received {outcome}, but the master holds ids up to "
-                    f"{record.retained_id}",
-                )
+                raise_violation("P2", f"{receipt} received {outcome}")
             return
         if (outcome.first_id, outcome.last_id) != (receipt.id, receipt.id):
             raise_violation("P2", f"{receipt}: {outcome}")
@@ -449,13 +503,14 @@ class Checker:
         visible_id = max(record.visible_id, record.visible_id_before_kill)
         record.visible_id_before_kill = 0 if lost_power or record.is_corrupt else visible_id
         record.visible_id = record.visible_id_before_loss = 0
+        record.may_lag |= lost_power
 
     def wiped(self, name: str) -> None:
         record = self.nodes[name]
         record.retained_id = record.read_floor_id = record.visible_id = (
             record.visible_id_before_kill
         ) = 0
-        record.is_corrupt = False
+        record.is_corrupt = record.has_read_errors
 
     def mark_corrupt(self, name: str) -> None:
         record = self.nodes[name]

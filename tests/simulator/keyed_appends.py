@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from tests.simulator.clients import Clients
+    from tests.simulator.shell import SimNode
 
 REMEMBERED_MAX = 24
 RETRIES_AT_START_MAX = 4
@@ -50,7 +51,12 @@ class KeyedAppends:
         return keyed_append
 
     def send(
-        self, keyed_append: KeyedAppend, *, concern: WriteConcern | None, timeout: int | None
+        self,
+        keyed_append: KeyedAppend,
+        *,
+        concern: WriteConcern | None,
+        timeout: int | None,
+        node: SimNode | None = None,
     ) -> None:
         """Send a keyed append, which may be a retry."""
         self._count_retry(keyed_append)
@@ -60,6 +66,7 @@ class KeyedAppends:
             timeout=timeout,
             keys=keyed_append.keys,
             expect=keyed_append.expect,
+            node=node,
         )
         if append is not None:
             keyed_append.attempts.append(append)
@@ -78,7 +85,7 @@ class KeyedAppends:
         concern, timeout = draw_write_options(random)
         self.send(keyed_append, concern=concern, timeout=timeout)
 
-    def retry_at_start(self) -> None:
+    def retry_at_start(self, master: SimNode) -> None:
         """Retry some unconfirmed appends shortly after a master starts."""
         world = self.clients.world
         unconfirmed = [keyed_append for keyed_append in self.recent if is_unconfirmed(keyed_append)]
@@ -86,7 +93,7 @@ class KeyedAppends:
             if world.random.random() < 0.7:
                 concern, timeout = draw_write_options(world.random)
                 retry = partial(self.send, keyed_append, concern=concern, timeout=timeout)
-                world.master.after(world.random.randint(0, world.random.choice((50, 3000))), retry)
+                master.after(world.random.randint(0, world.random.choice((50, 3000))), retry)
 
     def is_adopted(self, keyed_append: KeyedAppend) -> bool:
         """Whether the master adopted this append from a secondary's log (R8)."""

@@ -1,4 +1,4 @@
-"""The node's `ReadJobs` for both simulators, split into the read and its later completion.
+"""The node's `ReadJobs`, split into the read and its later completion.
 
 PURE.
 """
@@ -19,7 +19,7 @@ from replog.core.effects import (
     SendBatches,
     VerifySentBatches,
 )
-from replog.core.errors import DamagedLogError
+from replog.core.errors import StorageError
 from replog.core.events import LinkId, TopicLastIdFound
 from replog.core.types import EntryId
 from replog.node.read_jobs import ReadJobs, ReadOutput, ReverifyBatches
@@ -52,24 +52,24 @@ class LogReads:
     def read(self, effect: ReadEffect) -> Callable[[], list[ReadOutput]]:
         """Read now, as a reader thread would. Return the part that the event loop runs later."""
         if isinstance(effect, FindTopicLastId):
-            found = TopicLastIdFound(
-                effect.topic, self._last_id_of_topic(effect), effect.generation
-            )
+            found = self._find_topic_last_id(effect)
             return lambda: [*self.jobs.new_damage(), found]
         has_link = not isinstance(effect, LoadKeys | CheckDuplicateKeys)
         read_ids = self._read_ids[effect.link] if has_link else deque()
         job = ReverifyBatches(tuple(read_ids)) if isinstance(effect, VerifySentBatches) else effect
         return partial(self.jobs.finish, job, self.jobs.read(job), read_ids)
 
-    def _last_id_of_topic(self, effect: FindTopicLastId) -> EntryId | None:
+    def _find_topic_last_id(self, effect: FindTopicLastId) -> TopicLastIdFound:
         """Scan the trailers, because a node's topic index is SQLite and needs a real disk."""
-        last_id = effect.last_id
+        topic, last_id, generation = effect.topic, effect.last_id, effect.generation
         while last_id >= self._log.first_id:
             try:
                 batch = batch_of(self._log._segment_set, last_id)
-            except DamagedLogError:
-                return None
-            if effect.topic in batch.topics:
-                return batch.topics[effect.topic][-1]
+            except StorageError as error:
+                return TopicLastIdFound(topic, None, generation, str(error))
+            if topic in batch.topics:
+                return TopicLastIdFound(topic, batch.topics[topic][-1], generation)
             last_id = EntryId(batch.first_id - 1)
-        return EntryId(0)
+        if (missing := self._log.missing_range) is not None:
+            return TopicLastIdFound(topic, missing.last_id, generation, is_upper_bound=True)
+        return TopicLastIdFound(topic, EntryId(0), generation)

@@ -35,10 +35,10 @@ class Host(Protocol):
     def process(self) -> int | None:
         """The number of the running process, or None if the node is down."""
 
-    def link_opened(self, end: Endpoint, secondary: PeerIndex | None) -> LinkId: ...
+    def link_opened(self, end: Endpoint, peer_index: PeerIndex | None) -> LinkId: ...
     def link_closed(self, end: Endpoint, reason: str) -> None: ...
     def message_received(self, end: Endpoint, message: Message) -> None: ...
-    def dial_failed(self, secondary: PeerIndex, reason: str) -> None: ...
+    def dial_failed(self, peer_index: PeerIndex, reason: str) -> None: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -87,25 +87,25 @@ class Network:
         self.duplicates = 0
         self.counts: dict[str, int] = {}
 
-    def dial(self, dialler: Host, target: Host, secondary: PeerIndex) -> None:
-        """Try to connect. The dialling node learns the result after a delay."""
+    def dial(self, dialler: Host, target: Host | None, peer_index: PeerIndex) -> None:
+        """Try to connect, and report the result after a delay. None is an unused address."""
         process = dialler.process
         assert process is not None
 
         def fail(reason: str) -> None:
             if dialler.process == process:
                 self.count(f"dial failed: {reason}")
-                dialler.dial_failed(secondary, reason)
+                dialler.dial_failed(peer_index, reason)
 
         def arrive() -> None:
             if dialler.process != process:
                 return
-            if self._is_silent(dialler, target):
+            if target is None or self._is_silent(dialler, target):
                 self._clock.after(CONNECT_TIMEOUT, lambda: fail("no answer"))
             elif target.process is None:
                 self._clock.after(self._delay(), lambda: fail("refused"))
             else:
-                self._connect(dialler, process, target, secondary)
+                self._connect(dialler, process, target, peer_index)
 
         self._clock.after(self._delay(), arrive)
 
@@ -144,6 +144,12 @@ class Network:
             self._break(end, "connection reset")
         return was_connected
 
+    def drop_messages_to(self, host: Host) -> None:
+        """Lose everything that is on its way to a node whose connections are about to break."""
+        for end in self._ends:
+            if end.host is host:
+                end.in_flight.clear()
+
     def process_ended(self, host: Host, *, silently: bool) -> None:
         """Notify the peers of a dead process, unless its whole machine went down."""
         for end in list(self._ends):
@@ -177,23 +183,23 @@ class Network:
 
     # --- internals ----------------------------------------------------------------------
 
-    def _connect(self, dialler: Host, process: int, target: Host, secondary: PeerIndex) -> None:
+    def _connect(self, dialler: Host, process: int, target: Host, peer_index: PeerIndex) -> None:
         assert target.process is not None
         near = Endpoint(dialler, process)
         far = Endpoint(target, target.process)
         near.peer, far.peer = far, near
         self._ends += [near, far]
-        self._clock.after(self._delay(), lambda: self._open(near, secondary))
+        self._clock.after(self._delay(), lambda: self._open(near, peer_index))
         self._clock.after(self._delay(), lambda: self._open(far, None))
 
-    def _open(self, end: Endpoint, secondary: PeerIndex | None) -> None:
+    def _open(self, end: Endpoint, peer_index: PeerIndex | None) -> None:
         if not end.is_alive:
             return
         if not end.is_open:  # cut before this end knew of it
-            if secondary is not None:
-                end.host.dial_failed(secondary, "connection reset")
+            if peer_index is not None:
+                end.host.dial_failed(peer_index, "connection reset")
             return
-        end.link = end.host.link_opened(end, secondary)
+        end.link = end.host.link_opened(end, peer_index)
         for _ in range(len(end.in_flight)):
             self._clock.after(self._delay(), lambda: self._arrive(end))
 

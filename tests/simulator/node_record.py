@@ -23,6 +23,10 @@ class NodeRecord:
             again.
         visible_id_before_loss: The last visible id before this process lost all visible entries.
             The node may notice the loss late, so its reads may name that id until it restarts.
+        presented_id: The highest id up to which this node, or one that it replaced, has presented
+            the log as whole.
+        may_lag: Whether a power loss may have lowered the stored commit id below `presented_id`.
+        has_read_errors: Whether reads fail, or the node still takes such failures for damage.
         is_corrupt: Whether the disk was corrupted and has not been seen intact since.
     """
 
@@ -34,4 +38,7 @@ class NodeRecord:
     visible_id: int = 0
     visible_id_before_kill: int = 0
     visible_id_before_loss: int = 0
+    presented_id: int = 0
+    may_lag: bool = False
+    has_read_errors: bool = False
     is_corrupt: bool = False

@@ -35,7 +35,6 @@ ACTIONS: dict[str, float] = {
     "lose tail": 1.0,
     "lose oldest segments": 1.0,
     "lose tail with a lagging secondary": 1.0,
-    "take over": 0.9,
     "fill disk": 0.7,
     "free disk": 2.0,
     "fail sync": 0.8,
@@ -50,12 +49,36 @@ ACTIONS: dict[str, float] = {
     "jump clock": 0.7,
     "change delay": 0.7,
     "scrub": 1.0,
+    "hang reads": 0.7,
+    "fail reads": 1.0,
+    "corrupt a running node": 1.0,
+    "interrupt a repair": 1.0,
+    "suspend": 1.0,
+    "race on topics": 4.0,
+    "acquire a lease": 2.0,
+    "trim": 1.5,
+}
+"""The relative weight of each action."""
+
+FIXED_MASTER_ACTIONS: dict[str, float] = {
+    "take over": 0.9,
     "back up": 2.0,
     "roll back to a backup": 0.7,
     "restore from a secondary": 0.5,
-    "hang reads": 0.7,
 }
-"""The relative weight of each action."""
+"""The procedures for a fixed master. With failover, P3 excludes a copy of a voter's directory."""
+
+FAILOVER_ACTIONS: dict[str, float] = {
+    "end all outages": 6.0,
+    "transfer the leadership": 2.0,
+    "ask a replaced master": 1.0,
+    "add a node": 1.5,
+    "remove a node": 1.5,
+    "move a node": 1.0,
+    "swap two volumes": 0.5,
+    "wipe two": 0.7,
+    "lose all tails": 0.7,
+}
 
 UNCAPPED_ACTIONS: dict[str, float] = {
     "corrupt any file": 2.0,
@@ -68,12 +91,18 @@ UNCAPPED_ACTIONS: dict[str, float] = {
 }
 """Additional weights for histories that may destroy the last copy and check only safety."""
 
-REQUIRED_ACTIONS = frozenset({"append", "read", "restart", "resume", "free disk"})
+REQUIRED_ACTIONS = frozenset(
+    {"append", "read", "restart", "resume", "free disk", "end all outages"}
+)
 """The actions that every profile includes, because a history cannot progress without them."""
 
 
 TICK_RANGES = ((100, 500), (500, 3000), (1000, 5000))
-"""Ranges for the time between two ticks of a core. Long histories skip the costly first one."""
+"""Ranges for the time between two ticks of a core. Long histories skip the costly first one.
+
+With failover, they skip the last one, because a core takes such gaps for a paused process.
+"""
+NODES_MAX = 5
 LONG_GAP = 2000
 STEPS = (30, 90)
 STEPS_LONG = (20, 60)
@@ -85,18 +114,29 @@ class Profile:
     """The parameters of one history, drawn once for each seed.
 
     Attributes:
+        has_failover: Whether the nodes elect their master. Otherwise it is fixed.
+        secondaries: The number of founding nodes besides the first master.
+        spares: The number of nodes that may be added later.
+        waits_for_all_founders: Whether a new log needs all founding nodes, as in containers.
+        starts_after_bootstrap: Whether the faults wait for the first membership.
+        election_timeouts_s: The values from which each node's setting is drawn.
         actions: The weight of each action.
         gap: The bounds of the time between two actions, in clock units.
         latency, write, sync, event, read: The bounds of each operation's duration.
         tick: The bounds of the time between two ticks of a core.
         restart: The bounds of how long a node stays down by default. Only the upper one is used.
         key_window: The number of recent entries whose keys a master remembers (P6).
-        window: The maximum number of bytes that a node returns for one `Fetch`.
+        window: The maximum number of bytes that a node reads for one message or `Fetch`.
         drift: How far a node's clock rate may differ from the simulator's, per mille.
         is_capped: Whether faults spare the last copy, so that all guarantees hold.
     """
 
+    has_failover: bool
     secondaries: int
+    spares: int
+    waits_for_all_founders: bool
+    starts_after_bootstrap: bool
+    election_timeouts_s: tuple[float, ...]
     steps: int
     actions: dict[str, float]
     gap: tuple[int, int]
@@ -120,13 +160,19 @@ class Profile:
 
 
 def draw_profile(
-    random: Random, *, steps: int | None, focus: str | None = None, is_capped: bool = True
+    random: Random,
+    *,
+    has_failover: bool,
+    steps: int | None,
+    focus: str | None = None,
+    is_capped: bool = True,
 ) -> Profile:
     """Draw a random profile. `focus` names an action that gets a high, fixed weight."""
-    secondaries = random.choice((1, 2, 2, 2, 2, 3))
+    secondaries = random.choice((2, 2, 2, 2, 3, 4) if has_failover else (1, 2, 2, 2, 2, 3))
+    weights = ACTIONS | (FAILOVER_ACTIONS if has_failover else FIXED_MASTER_ACTIONS)
     actions = {
         name: weight * random.choice((0.3, 1.0, 1.0, 3.0))
-        for name, weight in ACTIONS.items()
+        for name, weight in weights.items()
         if name in REQUIRED_ACTIONS or random.random() < 0.6
     }
     if not is_capped:
@@ -139,7 +185,12 @@ def draw_profile(
     is_slow_disk = random.random() < 0.15
     gap = random.choice(((0, 30), (0, 200), (0, 2000), (100, 8000)))
     return Profile(
+        has_failover=has_failover,
         secondaries=secondaries,
+        spares=random.randint(0, NODES_MAX - 1 - secondaries) if "add a node" in actions else 0,
+        waits_for_all_founders=has_failover and random.random() < 0.7,
+        starts_after_bootstrap=has_failover and random.random() < 0.8,
+        election_timeouts_s=(1.0, 1.6, 8.0) if has_failover and random.random() < 0.1 else (1.6,),
         steps=random.randint(*(STEPS_LONG if gap[1] > LONG_GAP else STEPS))
         if steps is None
         else steps,
@@ -150,7 +201,7 @@ def draw_profile(
         sync=(0, 3000) if is_slow_disk else (1, random.choice((10, 60))),
         event=(0, random.choice((1, 10, 60))),
         read=(0, random.choice((1, 10, 100))),
-        tick=random.choice(TICK_RANGES[gap[1] > LONG_GAP :]),
+        tick=random.choice(TICK_RANGES[gap[1] > LONG_GAP : 2 if has_failover else 3]),
         restart=random.choice(((10, 300), (100, seconds(1.0)), (100, seconds(8.0)))),
         segment_bytes_max=random.choice((700, 1500, 4000, 100_000)),
         default_concern=random.choice(("all", "all", "majority", 1)),
@@ -168,11 +219,14 @@ def draw_profile(
     )
 
 
-def quiet_profile(*, secondaries: int) -> Profile:
-    """Return a profile for scripted scenarios, with short delays and no random actions."""
+def quiet_profile(*, has_failover: bool) -> Profile:
+    """Return a profile for scripted scenarios: three nodes, short delays and no random actions."""
     return replace(
-        draw_profile(Random(0), steps=0),
-        secondaries=secondaries,
+        draw_profile(Random(0), has_failover=has_failover, steps=0),
+        secondaries=2,
+        spares=0,
+        waits_for_all_founders=has_failover,
+        election_timeouts_s=(1.6,),
         actions={},
         latency=(1, 30),
         write=(0, 5),
@@ -184,7 +238,8 @@ def quiet_profile(*, secondaries: int) -> Profile:
         segment_bytes_max=1500,
         default_concern="all",
         requires_quorum=False,
-        delays=(0.0,) * secondaries,
+        delays=(0.0, 0.0),
         key_window=100_000,
+        window=100_000,
         drift=0,
     )

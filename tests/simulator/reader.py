@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import sha256
+from posixpath import dirname
 
 from tests.simulator.disk import SimFilesystem
 from tests.simulator.images import Inode
@@ -22,7 +23,8 @@ _TRAILER = re.compile(
     rb'[^\n]*"hash":"([0-9a-f]{64})"\}\}\n',
     re.MULTILINE,
 )
-_HEADER = re.compile(rb'\{"segment":\{[^\n]*"first":(\d+)[^\n]*,"prev":"([0-9a-f]{64})"\}\}\n')
+_HEADER = re.compile(rb'\{"segment":\{[^\n]*?"first":(\d+)[^\n]*,"prev":"([0-9a-f]{64})"\}\}\n')
+_TRIM_POINT = re.compile(rb'"beginning":\s*\{\s*"last_id":\s*(\d+)')
 _ENTRY = re.compile(rb'^\{"id":(\d+),"message":("[^\n]*")\}$', re.MULTILINE)
 
 
@@ -39,6 +41,25 @@ class ParsedBatch:
     stop: int
     keys: tuple[tuple[int, str], ...] = ()
     topics: tuple[tuple[int, str], ...] = ()
+    trailer: bytes = field(default=b"", repr=False)
+
+    @property
+    def authors(self) -> list[str | None]:
+        """The author of each entry. A trailer names one author, or the id of each change."""
+        by = json.loads(self.trailer)["batch"].get("by")
+        changes = dict(by) if isinstance(by, list) else {self.first_id: by}
+        authors: list[str | None] = []
+        for entry_id in range(self.first_id, self.last_id + 1):
+            authors.append(changes.get(entry_id, authors[-1] if authors else None))
+        return authors
+
+
+@dataclass(frozen=True, slots=True)
+class Lines:
+    """The entries that a read returned, one per line, from the log start `first_id` on."""
+
+    first_id: int
+    data: bytes
 
 
 @lru_cache(1024)
@@ -62,9 +83,9 @@ def scan_once(data: bytes, *, prev: bytes, last_id: int) -> tuple[ParsedBatch, .
         if ids != list(range(first, last + 1)):
             break
         messages = tuple(message for _, message in entries)
-        keys_and_topics = _keys(match.group()), _topics(match.group())
+        trailer = _keys(match.group()), _topics(match.group()), match.group()
         found.append(
-            ParsedBatch(first, last, epoch, prev, own_hash, messages, match.end(), *keys_and_topics)
+            ParsedBatch(first, last, epoch, prev, own_hash, messages, match.end(), *trailer)
         )
         prev, last_id, start = own_hash, last, match.end()
     return tuple(found)
@@ -115,12 +136,16 @@ class DurableView:
         ends: Maps the last id of each valid, non-empty batch to its hash, up to the first invalid
             batch. If older segments were removed, it also has the head that precedes the first
             file.
-        missing_id: The last id of the removed segments, or 0.
+        hashes: The hashes of the valid batches, including the empty ones.
+        missing_id: The last id of the trimmed or lost segments, or 0.
+        is_intact: Whether the files hold nothing but valid batches.
     """
 
     disk: SimFilesystem
     directory: str
     ends: dict[int, bytes] = field(default_factory=dict)
+    hashes: set[bytes] = field(default_factory=set)
+    is_intact: bool = True
     last_id: int = 0
     hash: bytes = GENESIS_HASH
     missing_id: int = 0
@@ -133,11 +158,21 @@ class DurableView:
         last = self._files[-1] if self._files else None
         return last is None or len(last.inode.cached) >= last.stop
 
+    def files(self) -> Sequence[tuple[str, Inode]]:
+        """Return the segments, except those that an interrupted trim has yet to delete."""
+        files = self.disk.durable_files(self.directory)
+        state = dict(self.disk.durable_files(dirname(self.directory))).get("node.json")
+        trim_point = _TRIM_POINT.search(state.durable) if state is not None else None
+        first_id = int(trim_point[1]) + 1 if trim_point else 1
+        segments = [(name, inode) for name, inode in files if name.endswith(".ndjson")]
+        kept = [(name, inode) for name, inode in segments if int(name[:20]) >= first_id]
+        return kept if kept and int(kept[0][0][:20]) == first_id else segments
+
     def refresh(self) -> list[ParsedBatch]:
         """Update the view from the disk, and return the newly found batches."""
         if self._durable_changes == self.disk.durable_changes:
             return []
-        files = self.disk.durable_files(self.directory)
+        files = self.files()
         scanned_count = len(self._files)
         is_same = scanned_count <= len(files) and all(
             old.name == name
@@ -149,6 +184,7 @@ class DurableView:
         if not is_same:
             self._files.clear()
             self.ends.clear()
+            self.hashes.clear()
             self.last_id, self.hash, scanned_count = 0, GENESIS_HASH, 0
         if scanned_count == 0:
             header = _HEADER.match(files[0][1].durable) if files else None
@@ -158,6 +194,7 @@ class DurableView:
             self.missing_id = self.last_id
         self._durable_changes = self.disk.durable_changes
         found: list[ParsedBatch] = []
+        self.is_intact = True
         for index, (name, inode) in enumerate(files):
             if index < scanned_count - 1:
                 continue
@@ -170,6 +207,7 @@ class DurableView:
             begin = scanned.stop
             batches = scan(bytes(inode.durable[begin:]), prev=self.hash, last_id=self.last_id)
             for batch in batches:
+                self.hashes.add(batch.hash)
                 if batch.messages:
                     self.ends[batch.last_id] = batch.hash
                 self.last_id, self.hash, scanned.stop = (
@@ -179,5 +217,6 @@ class DurableView:
                 )
             found += batches
             if scanned.stop != len(inode.durable):
+                self.is_intact = False
                 break
         return found

@@ -6,18 +6,20 @@ PURE.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import structs
 
 from replog.core.effects import AnswerFetch, CloseLink, Send, SendBatches
-from replog.core.errors import DamagedLogError
+from replog.core.errors import StorageError
 from replog.core.types import EntryId
 from replog.node.read_jobs import BatchesRead, ReadOutput
 from replog.storage.log import Log
 from tests.simulator.clock import seconds
 from tests.simulator.log_reads import LogReads, ReadEffect
+from tests.simulator.reader import Lines
 
 if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
@@ -45,7 +47,7 @@ class SimReader:
     def read_later(self, effect: ReadEffect) -> None:
         """Schedule a read after a random delay."""
         world = self._node.world
-        if isinstance(effect, AnswerFetch):
+        if isinstance(effect, AnswerFetch | SendBatches):
             effect = structs.replace(effect, size_max=min(effect.size_max, world.profile.window))
         self._node.after(world.read_time(), partial(self._read, effect))
 
@@ -84,21 +86,24 @@ class SimReader:
 
     def scrub(self) -> None:
         """Verify one more sealed segment again, in the background (R13)."""
-        self._log.scrub_next()
+        with suppress(OSError):
+            self._log.scrub_next()
 
 
-def read_lines(node: SimNode, last_id: int) -> bytes | None:
-    """Return the lines of a read up to `last_id`, or None if the read hits damage."""
+def read_lines(node: SimNode, last_id: int) -> Lines | None:
+    """Read the log from its start up to `last_id`. Return None if the read fails."""
     assert node.directory is not None
-    if last_id == 0:
-        return b""
-    reader = node.directory.log.reader(EntryId(1), EntryId(last_id))
+    log = node.directory.log
+    first_id = log.first_id
+    if last_id < first_id:
+        return Lines(last_id + 1, b"")
+    reader = log.reader(first_id, EntryId(last_id))
     chunks = []
     try:
         while (chunk := reader.next_chunk()) is not None:
             chunks.append(chunk)
-    except DamagedLogError:
-        return None  # the next tick reports the damage to the core
+    except StorageError:
+        return None  # the next tick reports any damage to the core
     finally:
         reader.close()
-    return b"".join(chunks)
+    return Lines(first_id, b"".join(chunks))

@@ -11,10 +11,33 @@ from replog.core.effects import AnswerRead, AppendOutcome
 from replog.core.write_concern import WriteConcern
 
 CONCERNS: tuple[WriteConcern | None, ...] = (None, None, 1, 1, 2, 3, "majority", "all", "all", 0, 9)
+AUTHORS = ("orders", "billing", None)
 
 
-@dataclass(slots=True)
-class Append:
+@dataclass(slots=True, kw_only=True)
+class AckRequest:
+    """A request that waits for a write concern.
+
+    Attributes:
+        committed_id: The committed id at the time of the request.
+        required_copies: What the write concern has meant while the request waited, because the
+            membership may change. None means that the cluster had too few nodes.
+    """
+
+    request: int
+    node: str
+    concern: WriteConcern | None
+    deadline: int | None
+    committed_id: int
+    required_copies: set[int | None] = field(default_factory=set)
+
+    @property
+    def copies_min(self) -> int | None:
+        return min((one for one in self.required_copies if one is not None), default=None)
+
+
+@dataclass(slots=True, kw_only=True)
+class Append(AckRequest):
     """One attempt of a client to append, and its outcome.
 
     Attributes:
@@ -25,11 +48,7 @@ class Append:
         is_connected: Whether the client is still waiting for the response or has received it.
     """
 
-    request: int
     messages: tuple[bytes, ...]
-    concern: WriteConcern | None
-    required: int | None
-    deadline: int | None
     sent_at: int
     keys: tuple[str | None, ...] = ()
     expect: int | None = None
@@ -42,15 +61,17 @@ class Append:
     def last_id(self) -> int | None:
         return None if self.first_id is None else self.first_id + len(self.messages) - 1
 
+    @property
+    def author(self) -> str | None:
+        """The name of the client's token, which is the same for all retries."""
+        return AUTHORS[sum(self.messages[0][:8]) % len(AUTHORS)]
 
-@dataclass(slots=True)
-class Receipt:
+
+@dataclass(slots=True, kw_only=True)
+class Receipt(AckRequest):
     """A request for the number of copies of a stored entry (P2)."""
 
-    request: int
     id: int
-    required: int | None
-    deadline: int | None
 
 
 @dataclass(slots=True)
@@ -60,6 +81,7 @@ class Read:
     Attributes:
         floor: The lowest id that the read must reach if there is a master (P4).
         committed_id: The committed id at the time of the request.
+        was_suspended: Whether the node's process was suspended while the read waited.
     """
 
     request: int
@@ -71,6 +93,7 @@ class Read:
     is_linearizable: bool = False
     max_lag: int | None = None
     timeout: int | None = None
+    was_suspended: bool = False
     answer: AnswerRead | None = None
 
     @property

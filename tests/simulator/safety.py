@@ -16,7 +16,7 @@ from replog.core.effects import AnswerRead, AppendOutcome, AppendPending, Refuse
 from tests.simulator.freshness import FreshnessChecker
 from tests.simulator.idempotency import IdempotencyChecker
 from tests.simulator.invariants import SEGMENTS, Checker
-from tests.simulator.reader import GENESIS_HASH, ParsedBatch, last_batch, scan
+from tests.simulator.reader import GENESIS_HASH, Lines, ParsedBatch, last_batch, scan
 from tests.simulator.requests import Append, Read, Receipt
 from tests.simulator.violation import raise_violation
 
@@ -26,9 +26,7 @@ class _LenientIdempotencyChecker(IdempotencyChecker):
 
     def check_response(self, append: Append, outcome: Stored | AppendPending) -> None: ...
     def check_refusal(self, append: Append, outcome: Refused) -> None: ...
-    def check_condition_response(
-        self, append: Append, outcome: Stored | AppendPending | Refused, ends_at: int
-    ) -> None: ...
+    def check_condition_response(self, append: Append, outcome: AppendOutcome) -> None: ...
 
 
 class _LenientFreshnessChecker(FreshnessChecker):
@@ -90,6 +88,10 @@ class SafetyChecker(Checker):
     def check_truncation(self, name: str) -> None:
         self.check_disk(name)
 
+    def hash_at(self, head: bytes, last_id: int) -> bytes:
+        return head
+
+    def check_presented_as_whole(self, name: str, **presented: object) -> None: ...
     def check_master_visibility(self, name: str, visible_id: int, head: bytes, now: int) -> None:
         self._check_visible_batches(name, visible_id, head)
 
@@ -107,24 +109,20 @@ class SafetyChecker(Checker):
         self.nodes[name].visible_id = visible_id
 
     def read_answered(
-        self, name: str, *, committed_id: int, has_master: bool, floor: int, lines: bytes | None
+        self, name: str, *, committed_id: int, has_master: bool, floor: int, lines: Lines | None
     ) -> None:
         if lines is None:
             return
         messages = [each for batch in self.chain(self.heads[name], 0) for each in batch.messages]
-        expected = b"".join(
-            b'{"id":%d,"message":%b}\n' % pair for pair in enumerate(messages[:committed_id], 1)
-        )
-        if lines != expected:
+        entries = list(enumerate(messages, 1))[lines.first_id - 1 : committed_id]
+        if lines.data != b"".join(b'{"id":%d,"message":%b}\n' % entry for entry in entries):
             raise_violation(
                 "P5",
                 f"a read of {name} up to {committed_id} returned entries that were not stored at "
                 "those ids",
             )
 
-    def append_answered(
-        self, append: Append, outcome: AppendOutcome, *, nodes: int, excused: set[str]
-    ) -> None:
+    def append_answered(self, append: Append, outcome: AppendOutcome, **context: object) -> None:
         if append.outcome is not None:
             raise_violation("P3", f"request {append.request} received two responses")
         append.outcome = outcome

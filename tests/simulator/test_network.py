@@ -22,7 +22,7 @@ class RecordingHost:
         self.close_reasons: list[str] = []
         self.late: list[float] = []
 
-    def link_opened(self, end: Endpoint, secondary: PeerIndex | None) -> LinkId:
+    def link_opened(self, end: Endpoint, peer_index: PeerIndex | None) -> LinkId:
         self.ends.append(end)
         return LinkId(len(self.ends))
 
@@ -33,7 +33,7 @@ class RecordingHost:
         assert isinstance(message, Heartbeat)
         (self.received if end.is_open else self.late).append(message.delay_s)
 
-    def dial_failed(self, secondary: PeerIndex, reason: str) -> None:
+    def dial_failed(self, peer_index: PeerIndex, reason: str) -> None:
         self.close_reasons.append(reason)
 
 

@@ -65,7 +65,7 @@ def test_durable_view_follows_syncs_and_drops_corrupt_batches() -> None:
     data, head = three_batches()
     disk = SimFilesystem(Random(1))
     disk.make_directory("/s")
-    file = disk.open("/s/1", writable=True, create=True)
+    file = disk.open("/s/00000000000000000001.ndjson", writable=True, create=True)
     view = DurableView(disk, "/s")
     file.write_at(0, data)
     file.sync()
@@ -74,6 +74,6 @@ def test_durable_view_follows_syncs_and_drops_corrupt_batches() -> None:
     assert [batch.last_id for batch in view.refresh()] == [2, 4, 6]
     assert view.refresh() == []
     assert (view.last_id, view.hash) == (6, head.hash)
-    disk.flip_bit("/s/1", len(data) - 10, 0)
+    disk.flip_bit("/s/00000000000000000001.ndjson", len(data) - 10, 0)
     view.refresh()
     assert view.last_id == 4

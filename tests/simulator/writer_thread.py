@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING
 
-from replog.core.effects import PersistBatches
+from replog.core.effects import PersistBatches, Repair
 from replog.core.errors import ReplogError
 from replog.core.events import (
     DamageRepaired,
@@ -58,6 +58,7 @@ class SimWriter:
             random_bytes=self._world.random.randbytes,
         )
         self._jobs: deque[Job] = deque()
+        self._marked_id = self._log.durable.last_id
         self._is_writing = False
         self._has_failed = False
 
@@ -107,17 +108,20 @@ class SimWriter:
 
     def note_durable(self) -> None:
         """Update the durable mark if it has moved."""
-        if self._node.marked_id != self._log.durable.last_id:
+        if self._marked_id != self._log.durable.last_id:
+            self._marked_id = self._log.durable.last_id
             self.submit(StoreDurableMark())
 
-    def probe_full_disk(self) -> None:
-        """Check whether a full disk has space again. Probing other disks would change nothing."""
-        if self._reserve.shortage:
+    def probe_disk(self) -> None:
+        """Probe a disk that is full or has damage. Probing other disks would change nothing."""
+        if self._reserve.shortage or self._log.damage:
             self.submit(ProbeDisk())
 
     def _steps(self, job: DiskJob | None) -> Job:
         world, node = self._world, self._node
         events: list[Event] = []
+        if isinstance(job, Repair):
+            yield world.repair_time()
         while job is not None:
             before = self._log.head
             step = self._disk_jobs.run(job)
@@ -136,8 +140,11 @@ class SimWriter:
                 world.count("batches that do not fit the log")
                 node.reject_batches(step.rejection)
             if step.retry_later is not None:
-                world.count("change delayed by a full disk")
-                node.after(RETRY_INTERVAL, partial(self._enqueue, self._steps(step.retry_later)))
+                delay = (
+                    RETRY_INTERVAL if step.retry_after_s is None else seconds(step.retry_after_s)
+                )
+                world.count("disk job retried later")
+                node.after(delay, partial(self._enqueue, self._steps(step.retry_later)))
             if step.must_wait:
                 yield RETRY_INTERVAL
             elif isinstance(job, SyncLog):
@@ -146,10 +153,8 @@ class SimWriter:
     def _inform_checker(self, job: DiskJob, step: DiskStep, before: Head) -> None:
         """Report what a step did to the disk, before the process has a chance to die."""
         world, node = self._world, self._node
-        if isinstance(job, StoreDurableMark):
-            node.marked_id = self._log.durable.last_id
-        elif isinstance(job, PersistBatches) and isinstance(step.next_job, SyncLog):
-            is_master = node is world.master
+        if isinstance(job, PersistBatches) and isinstance(step.next_job, SyncLog):
+            is_master = node.is_leading
             world.count("adopted by the master" if is_master else "stored by a secondary")
             if is_master:
                 last_id = job.batches[-1].head.last_id

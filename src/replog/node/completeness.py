@@ -57,8 +57,19 @@ class Completeness:
         self._core, self._stored_tail, self._store_tail = core, stored_tail, store_tail
         self.has_caught_up = False
         self._needs_first_commit_index = not core.state.intact_id
-        self._awaited_tail = stored_tail or MissingTail(NO_ENTRY, is_damaged=False)
+        self._awaited_tail = MissingTail(NO_ENTRY, is_damaged=False)
         """What this node needs before it serves reads, unless it catches up with a master first."""
+        if stored_tail is not None and (stored_tail.is_damaged or core.state.intact_id):
+            self._awaited_tail = stored_tail
+        self._needs_confirmation = self._awaited_tail.last_id > (
+            core.state.visible_id if self._awaited_tail.is_damaged else NO_ENTRY
+        )
+        """`_awaited_tail` may be too low, so the log is whole only once the node catches up."""
+        for damage in core.state.damage:
+            if damage.last_id is None:  # Nothing tells how far the lost tail reached.
+                last_id = max(self._awaited_tail.last_id, damage.max_possibly_acked_id)
+                self._awaited_tail = MissingTail(last_id, is_damaged=True)
+                self._needs_confirmation = True
         self._store_missing_tail()
 
     def incomplete_log(self) -> IncompleteLog | None:
@@ -78,15 +89,24 @@ class Completeness:
             return IncompleteLog(
                 LOST_ENTRIES_REASON, is_damaged=True, intact_id=visible_id, committed_id=through_id
             )
-        if lacks_log(self._core):
+        if _lacks_log(self._core):
             reason = NO_LOG_REASON
         elif visible_id < through_id:
             reason = (
                 f"this node is still copying the log, and is at entry {visible_id} of {through_id}"
             )
+        elif self._needs_confirmation:
+            reason = "no master has confirmed yet that this node has copied the whole log"
         else:
             return None
         return IncompleteLog(reason, is_damaged=False, intact_id=visible_id)
+
+    @property
+    def awaits_heartbeat(self) -> bool:
+        """Whether the node has nothing to copy as far as it knows, but has not caught up yet."""
+        has_copied = self._core.state.visible_id >= self._awaited_tail.last_id
+        is_unconfirmed = _lacks_log(self._core) or (self._needs_confirmation and has_copied)
+        return is_unconfirmed and not self.has_caught_up
 
     def update(self) -> None:
         """Record the core's progress, and store what the log lacks if that has changed."""
@@ -99,9 +119,11 @@ class Completeness:
         A later commit index would make the ordinary lag of a new node look like its first copy.
         """
         if self._needs_first_commit_index and not self._awaited_tail.last_id:
-            self._awaited_tail = MissingTail(self._core.state.leader_commit, is_damaged=False)
+            state = self._core.state
+            self._awaited_tail = MissingTail(state.leader_commit, is_damaged=False)
+            self._needs_confirmation |= state.leader_may_lack_commits and state.leader_commit > 0
             # Once a node knows that the log is empty, any entry that it lacks later is only lag.
-            self._needs_first_commit_index = lacks_log(self._core)
+            self._needs_first_commit_index = _lacks_log(self._core)
 
     def _update_caught_up(self) -> None:
         if not self.has_caught_up:
@@ -110,12 +132,20 @@ class Completeness:
             self.has_caught_up = lag is not None if leader is None else leader.is_serving
 
     def _store_missing_tail(self) -> None:
-        """Record what the log lacks, which would otherwise look like lag after a restart."""
-        state, tail = self._core.state, None
-        if state.has_withdrawn_entries and self._core.leader is None:
+        """Record what the log lacks, which would otherwise look like lag after a restart.
+
+        An empty node records this before it knows how much it must copy. A crash could otherwise
+        keep its first entries, and lose the record.
+        """
+        state, tail, awaited = self._core.state, None, self._awaited_tail
+        is_unknown = self._needs_first_commit_index and not awaited.last_id
+        if not self.has_caught_up and state.applied_id < awaited.last_id:
+            tail = awaited
+        elif not self.has_caught_up and (self._needs_confirmation or is_unknown):
+            tail = MissingTail(max(awaited.last_id, EntryId(1)), is_damaged=False)
+        has_withdrawn = state.has_withdrawn_entries and self._core.leader is None
+        if has_withdrawn and (tail is None or tail.last_id <= state.withdrawn_id):
             tail = MissingTail(state.withdrawn_id, is_damaged=True)
-        elif not self.has_caught_up and state.applied_id < self._awaited_tail.last_id:
-            tail = self._awaited_tail
         if tail != self._stored_tail:
             self._stored_tail = tail
             self._store_tail(tail)
@@ -154,7 +184,7 @@ def _has_lost_entries(core: Raft) -> bool:
     )
 
 
-def lacks_log(core: Raft) -> bool:
+def _lacks_log(core: Raft) -> bool:
     """Return whether a node has no entry to serve, and no evidence that the log is empty.
 
     A replacement for a lost node starts like this, and so does every node of a new cluster.

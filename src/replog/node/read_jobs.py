@@ -193,10 +193,11 @@ class ReadJobs:
             return None
         batches: list[Batches] = []
         remaining_bytes = job.size_max
-        while remaining_bytes > 0:
-            run = self._log.read_batches(
-                after, through=job.through, size_max=min(remaining_bytes, FRAME_BYTES)
-            )
+        # The peer takes a response that reaches `through` for complete, so it must also hold the
+        # empty batches after that entry.
+        while remaining_bytes > 0 or after.last_id == job.through:
+            size_max = min(remaining_bytes, FRAME_BYTES) if remaining_bytes > 0 else FRAME_BYTES
+            run = self._log.read_batches(after, through=job.through, size_max=size_max)
             if run is None:
                 break
             head, payload = run

@@ -285,7 +285,7 @@ def test_batch_is_sent_only_once_written_and_committed_only_once_durable() -> No
     assert not wire.to_secondary
     world.act(Action("disk", 0))
     assert [type(message).__name__ for message in wire.to_secondary] == ["Batches"]
-    assert world.nodes[0].shown == 0
+    assert world.nodes[0].visible_id == 0
     world.act(Action("disk", 0))
     assert wire.to_secondary[-1] == CommitUpdate(Epoch(1), EntryId(1))
 

@@ -15,12 +15,13 @@ from replog.core.events import AppendRequested, RequestId
 from replog.core.leader.append.deduplication import KeyWindow
 from replog.core.leader.append.pipeline import AppendLookup, AppendPipeline
 from replog.core.leader.append.request import Append
+from replog.core.leader.leader import Leader
 from replog.core.types import NO_ENTRY, EntryId
 from replog.storage import log
 from replog.storage.format.batches import EncodedBatch
 from replog.storage.log import Log
 from replog.storage.reading.idempotency_keys import StoredKeys
-from tests.simulator.planted.bug import PlantedBug
+from tests.simulator.planted.bug import PlantedBug, edit
 
 
 def forget_the_keys_at_a_restart(patch: pytest.MonkeyPatch) -> None:
@@ -151,6 +152,16 @@ def ignore_conditions(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(AppendPipeline, "handle_appends", buggy)
 
 
+def check_only_the_first_condition(patch: pytest.MonkeyPatch) -> None:
+    """Of an append's conditions on several topics, only the first one is checked."""
+
+    def buggy(self: Append) -> dict[str, EntryId]:
+        expect = self.event.expect
+        return dict(list(expect.items())[:1]) if isinstance(expect, dict) else {}
+
+    patch.setattr(Append, "topic_conditions", property(buggy))
+
+
 def keep_abandoned_keys_reserved(patch: pytest.MonkeyPatch) -> None:
     """The keys of an append that was abandoned before it was written stay reserved forever."""
 
@@ -166,51 +177,52 @@ def let_timestamps_go_backwards(patch: pytest.MonkeyPatch) -> None:
 
 
 BUGS = (
-    PlantedBug("forget the keys at a restart", "P6", forget_the_keys_at_a_restart, seed=9),
+    PlantedBug("forget the keys at a restart", "P6", forget_the_keys_at_a_restart),
     PlantedBug(
         "keep a stale key window after adoption",
         "P6",
         keep_a_stale_key_window_after_adoption,
-        seeds_max=200,
         focus="lose power in a sync",
-        seed=1,
     ),
     PlantedBug(
         "answer a retry before it is durable",
         "P6",
         answer_a_retry_before_it_is_durable,
         focus="retry",
-        seed=24,
     ),
-    PlantedBug("trust the hash of a key", "P6", trust_the_hash_of_a_key, seed=9),
-    PlantedBug("reject every retry", "P6", reject_every_retry, seed=1),
+    PlantedBug("trust the hash of a key", "P6", trust_the_hash_of_a_key),
+    PlantedBug("reject every retry", "P6", reject_every_retry),
     PlantedBug(
-        "check conditions against unsynced data",
-        "P6",
-        check_conditions_against_unsynced_data,
-        seed=1,
+        "check conditions against unsynced data", "P6", check_conditions_against_unsynced_data
     ),
-    PlantedBug(
-        "store an in flight key twice", "P6", store_an_in_flight_key_twice, focus="retry", seed=5
-    ),
+    PlantedBug("store an in flight key twice", "P6", store_an_in_flight_key_twice, focus="retry"),
     PlantedBug("write no keys", "P6", write_no_keys),
-    PlantedBug(
-        "shorten the key window by one", "P6", shorten_the_key_window_by_one, focus="retry", seed=9
-    ),
+    PlantedBug("shorten the key window by one", "P6", shorten_the_key_window_by_one, focus="retry"),
     PlantedBug("ignore conditions", "P6", ignore_conditions),
     PlantedBug(
         "keep abandoned keys reserved",
         "P6",
         keep_abandoned_keys_reserved,
-        seeds_max=400,
         focus="abandon",
-        seed=13,
     ),
     PlantedBug(
-        "let timestamps go backwards",
-        "timestamps",
-        let_timestamps_go_backwards,
-        focus="jump clock",
-        seed=2,
+        "let timestamps go backwards", "timestamps", let_timestamps_go_backwards, focus="jump clock"
+    ),
+    PlantedBug(
+        "load no keys on a new master",
+        "P6",
+        edit(Leader, "__init__", "generation=epoch", "is_loaded=True"),
+    ),
+    PlantedBug(
+        "keep outdated ends of topics",
+        "P6",
+        edit(AppendPipeline, "handle_persisted", "if batcher.topics:", "if False:"),
+        focus="race on topics",
+    ),
+    PlantedBug(
+        "check only the first condition",
+        "P6",
+        check_only_the_first_condition,
+        focus="race on topics",
     ),
 )

@@ -173,7 +173,7 @@ class Follower:
                 self.is_disk_full = True  # the caller has already logged the disk error
             case EpochStored():
                 self.is_disk_full = False
-                self._handshake.handle_epoch_stored(event.epoch, out)
+                self._handshake.handle_epoch_stored(event.epoch)
             case PersistRefused():
                 is_same_stream = state.phase is LinkPhase.STREAMING
                 state.receive_buffer.handle_persist_refused(
@@ -184,7 +184,6 @@ class Follower:
                     out.append(
                         LogMessage(LogLevel.ERROR, f"the disk is full: {event.reason}; retrying")
                     )
-                self._handshake.maybe_send_report(out)
             case HeadsFound():
                 self._handle_heads_found(event, out)
             case LogTruncated():
@@ -192,7 +191,7 @@ class Follower:
                 self.reads.cap_awaited_ids(event.head.last_id)
                 self._handshake.handle_truncated(event.head, out)
             case TruncateRefused():
-                self._handshake.handle_truncate_refused(out)
+                self._handshake.handle_truncate_refused()
             case DamageFound():
                 self._handle_damage_found(event.damage, out)
             case LogStartChanged() | DamageRepaired() | RepairFailed() if (
@@ -207,7 +206,6 @@ class Follower:
                 state.repair.handle_repair_failed(state.now, event.reason, out)
                 if event.has_diverged and state.repair.fetch_link == state.leader_link:
                     self._handshake.handle_divergent_repair(event.damage, out)
-                self._handshake.maybe_send_report(out)
             case DelayChanged():
                 self.delay = event.delay
                 state.receive_buffer.shorten_delay(now=state.now, delay=event.delay)
@@ -217,6 +215,7 @@ class Follower:
                 state.is_stopping = True
             case _:
                 raise AssertionError(f"a follower cannot handle {event}")
+        self._handshake.maybe_send_report(out)  # The report may have waited for this disk job.
 
     def _is_from_leader(self, link: LinkId, epoch: Epoch) -> bool:
         """Return whether a message is from the current leader's link and epoch."""

@@ -174,6 +174,7 @@ class Handshake:
         state.leader_link = link
         state.leader_url, state.leader_peer_url = welcome.url, welcome.peer_url
         state.leader_has_failover, state.is_confirmed_voter = welcome.has_failover, False
+        state.leader_may_lack_commits = welcome.may_lack_commits
         self._health.record_contact(state.now)
         text = f"following master {welcome.url} in epoch {welcome.epoch}"
         fields: dict[str, str | int] = {"peer": welcome.url, "epoch": welcome.epoch}
@@ -234,11 +235,10 @@ class Handshake:
             return Refusal(RefusalKind.STALE_EPOCH, detail, state.epoch, state.epoch_owner)
         return None
 
-    def handle_epoch_stored(self, epoch: Epoch, out: list[Effect]) -> None:
-        """Report the log to the leader if the stored epoch is still the current one."""
+    def handle_epoch_stored(self, epoch: Epoch) -> None:
+        """Allow the `LogReport` if the stored epoch is still the current one."""
         if epoch == self._state.epoch:
             self._is_epoch_stored = True
-            self.maybe_send_report(out)
 
     def restart_matching(self, out: list[Effect]) -> None:
         """Restart log matching on the leader's current link."""
@@ -418,13 +418,12 @@ class Handshake:
             self._state.phase = LinkPhase.PREPARING_REPORT
         out.append(TruncateLog(to, is_trimmed, is_uncommitted))
 
-    def handle_truncate_refused(self, out: list[Effect]) -> None:
-        """Send a new `LogReport` after a truncation failed because of newly found corruption."""
+    def handle_truncate_refused(self) -> None:
+        """Allow a new `LogReport` after a truncation failed because of newly found corruption."""
         self._is_truncating = False
-        self.maybe_send_report(out)
 
     def handle_truncated(self, head: Head, out: list[Effect]) -> None:
-        """Record that the log was truncated to `head`, and send the leader a new `LogReport`."""
+        """Record that the log was truncated to `head`, which allows a new `LogReport`."""
         state = self._state
         self._is_truncating = False
         is_shorter = state.durable_head != head
@@ -442,4 +441,3 @@ class Handshake:
             )
             fields = {"last_id": head.last_id}
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LOG_TRUNCATED, fields))
-        self.maybe_send_report(out)

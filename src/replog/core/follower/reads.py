@@ -65,8 +65,7 @@ class FollowerReads:
     def handle_read(self, event: ReadRequested, out: list[Effect]) -> None:
         """Serve a read, or queue it until the entries already stored here are known committed."""
         state = self._state
-        has_requirements = event.min_id or event.is_linearizable or event.max_lag is not None
-        if not has_requirements:
+        if not event.has_requirements:
             if not self.has_leader or self._state.visible_id >= state.intact_id:
                 self._respond(event.request, out)
             else:

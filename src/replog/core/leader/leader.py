@@ -336,6 +336,12 @@ class Leader:
         if self.has_other_voters:
             self.reads.start_leader_check(out)
 
+    def record_recovered_trim(self, first_id: EntryId) -> None:
+        """Record a trim in batches that were adopted or repaired. Its own count once durable."""
+        if self._pending_membership is None:
+            retention = self.state.retention
+            retention.appended_log_start_id = max(retention.appended_log_start_id, first_id)
+
     def append_membership(self, members: Members, out: list[Effect]) -> None:
         """Append a membership, which applies at once (Raft, section 4.1)."""
         assert not self.state.is_persisting, f"a batch is in flight before {members}"
@@ -517,7 +523,7 @@ class Leader:
         if peer.link != link:
             self.replicas.handle_link_opened(link, index, out)
         if self.replicas.accept_hello(peer, hello, out):
-            self.replicas.send_welcome(peer, None, out)
+            self.replicas.send_welcome(peer, None, out, may_lack_commits=True)
             self.reads.send_leader_check(peer, out)
 
     def handle_message(self, peer: Peer, message: Message, out: list[Effect]) -> None:

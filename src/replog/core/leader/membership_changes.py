@@ -83,6 +83,7 @@ class MembershipChanges:
             elif (
                 not member.has_vote
                 and self._is_caught_up(peer)
+                and self._has_latest_epoch(peer)
                 and self._is_reachable_from_voters(member, out)
             ):
                 return _replace_members(members, structs.replace(member, has_vote=True))
@@ -148,7 +149,8 @@ class MembershipChanges:
         nodes = members.nodes
         if (listed := members.get(state.node_id)) is not None:
             nodes = _move_member(members, listed, state.url, state.peer_url).nodes
-        others = (node for node in nodes if node.node_id != state.node_id)
+        # Another member at this node's address is the one whose lost disk this node replaced.
+        others = (node for node in nodes if node.peer_url != state.peer_url)
         learners = (structs.replace(node, has_vote=False) for node in others)
         local_member = Member(state.node_id, state.url, state.peer_url, has_vote=True)
         return Members(members.sequence_number + 1, (local_member, *learners))
@@ -242,6 +244,14 @@ class MembershipChanges:
     def _is_caught_up(self, peer: Peer) -> bool:
         """Return whether the leader has sent the peer its whole log, acknowledged or not."""
         return peer.state is LinkState.STREAMING and peer.sent_head == self._state.written_head
+
+    def _has_latest_epoch(self, peer: Peer) -> bool:
+        """Return whether a peer has stored a batch of the last epoch in this log.
+
+        After a take-over it cannot vote before that, so its promotion could block all elections.
+        """
+        head = peer.match_head
+        return head is not None and head.epoch == self._state.durable_head.epoch
 
 
 def _move_member(members: Members, member: Member, url: str, peer_url: str) -> Members:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from msgspec import structs
+
 from replog.core.effects import AnswerRead, Effect, Send
 from replog.core.events import LinkId, ReadRequested, RequestId
 from replog.core.follower.reads import FreshRead, FreshReads
@@ -44,13 +46,13 @@ class LeaderReads:
     Attributes:
         confirmed_at: the start of the last leader check that a majority confirmed.
         confirmed_round: the number of that check; 0 before the first.
-        deferred_reads: reads that wait for the epoch's first commit.
     """
 
     def __init__(self, state: RaftState, replicas: Replicator, leader: LeaderView) -> None:
         self._state, self._replicas, self._leader = state, replicas, leader
         self.confirmed_at = self._next_round_at = state.now
-        self.deferred_reads: dict[RequestId, ReadRequested] = {}
+        self._deferred_reads: dict[RequestId, tuple[ReadRequested, Tick | None]] = {}
+        """The reads that wait for the epoch's first commit, each with its deadline."""
         self._reads = FreshReads()
         self._leader_check: LeaderCheckRound | None = None
         self._round_number = self.confirmed_round = 0
@@ -68,7 +70,8 @@ class LeaderReads:
         entries that the previous leader acknowledged (Raft, section 6.4).
         """
         if not self._leader.knows_commit_index:
-            self.deferred_reads[event.request] = event
+            timeout = event.timeout if event.has_requirements else None
+            self._deferred_reads[event.request] = event, earliest_deadline(self._state.now, timeout)
             return
         needs_leader_check = event.is_linearizable
         if event.max_lag is not None:
@@ -132,9 +135,9 @@ class LeaderReads:
 
     def release_reads(self, out: list[Effect]) -> None:
         """Respond to the reads and read index requests that no longer have to wait."""
-        if (self.deferred_reads or self._deferred_read_indexes) and self._leader.knows_commit_index:
-            reads, self.deferred_reads = self.deferred_reads, {}
-            for event in reads.values():
+        is_any_deferred = self._deferred_reads or self._deferred_read_indexes
+        if is_any_deferred and self._leader.knows_commit_index:
+            for event in self.take_deferred_reads():
                 self.handle_read(event, out)
             requests, self._deferred_read_indexes = self._deferred_read_indexes, []
             for link, number in requests:
@@ -149,14 +152,32 @@ class LeaderReads:
                     and lag > read.max_lag
                     and self._leader.is_authoritative
                 ):
+                    # A round that takes longer than `max_lag` is stale when it ends, so stop then.
+                    lag_deadline = Tick(self._state.now + read.max_lag)
+                    read.deadline = min(read.deadline or lag_deadline, lag_deadline)
                     read.read_index_round = self.start_leader_check(out)
                     self._reads.add(read)
                 else:
                     is_fresh_enough = read.max_lag is None or self._leader.is_authoritative
                     self._respond_to_read(read.request, out, is_fresh_enough=is_fresh_enough)
 
+    def take_deferred_reads(self) -> list[ReadRequested]:
+        """Remove the deferred reads, and return them with what remains of their timeouts."""
+        reads, self._deferred_reads, now = self._deferred_reads, {}, self._state.now
+        return [
+            read
+            if deadline is None
+            else structs.replace(read, timeout=Tick(max(deadline - now, 0)))
+            for read, deadline in reads.values()
+        ]
+
     def expire_reads(self, out: list[Effect]) -> None:
         """Fail the reads whose deadline has passed."""
+        for request, (_, deadline) in list(self._deferred_reads.items()):
+            if deadline is not None and deadline <= self._state.now:
+                del self._deferred_reads[request]
+                visible_id = self._state.visible_id
+                out.append(AnswerRead(request, visible_id, has_leader=True, is_fresh_enough=False))
         for request in self._reads.pop_expired(self._state.now):
             self._respond_to_read(request, out, is_fresh_enough=False)
 
@@ -168,7 +189,7 @@ class LeaderReads:
     def abandon(self, request: RequestId) -> None:
         """Forget a read whose client disconnected."""
         self._reads.abandon(request)
-        self.deferred_reads.pop(request, None)
+        self._deferred_reads.pop(request, None)
 
     # --- leader checks --------------------------------------------------------------------
 

@@ -223,7 +223,14 @@ class Replicator:
         peer.delay_s = hello.delay_s
         return True
 
-    def send_welcome(self, peer: Peer, accepted_loss: Position | None, out: list[Effect]) -> None:
+    def send_welcome(
+        self,
+        peer: Peer,
+        accepted_loss: Position | None,
+        out: list[Effect],
+        *,
+        may_lack_commits: bool,
+    ) -> None:
         """Send `Welcome` with this leader's epoch, which must already be durable.
 
         Safety: a leader that crashed before storing its epoch could open the same epoch again and
@@ -237,9 +244,8 @@ class Replicator:
         self.record_contact(peer, out)
         url = self.own_url if state.members is None else state.url  # Members see if it is shared.
         identity = (state.log_id, state.node_id, self.epoch, url, members, state.incarnation)
-        out.append(
-            Send(peer.link, Welcome(*identity, accepted_loss, state.peer_url, self.has_failover))
-        )
+        details = (accepted_loss, state.peer_url, self.has_failover, may_lack_commits)
+        out.append(Send(peer.link, Welcome(*identity, *details)))
 
     # --- log matching -------------------------------------------------------------------
 
@@ -314,11 +320,13 @@ class Replicator:
         if common_head == report.head:  # the leader's log caught up during the search
             self._start_stream(peer, common_head, out)
             return
+        ends_before_trim = state.durable_head.last_id < state.retention.first_id - 1
         if state.can_recover_from_followers and (
-            state.is_persisting or common_head == state.durable_head
+            state.is_persisting or common_head == state.durable_head or ends_before_trim
         ):
             # The follower has the leader's whole log and more, so the leader may copy the extra
             # batches. If a write is in flight, the logs are compared again once it finishes.
+            # They cannot be compared at all while the leader is still copying trimmed entries.
             peer.state = LinkState.AHEAD
             return
         if state.can_recover_from_followers and peer.search_start_head != state.durable_head:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Set as AbstractSet
+from contextlib import closing
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -248,6 +249,8 @@ def recover(
     # it. `Log.open` has already synced the parent directory.
     disk.sync_segments_directory()
     surveyed = survey_log(disk, log_id=log_id, mark=marks.durable, suspects=suspects)
+    if not surveyed.runs:
+        _require_readable_disk(disk, surveyed)
     tail = disk.read(surveyed.tail.file_range) if surveyed.tail else b""
     gaps = (*surveyed.gaps, *_tail_damage(disk, surveyed, marks, tail))
     truncations: tuple[TruncationReport, ...] = ()
@@ -266,6 +269,16 @@ def recover(
     committed_id = _last_trailer_committed_id(disk, surveyed)
     end = replace(end, members=surveyed.members)
     return RecoveredLog(segments, end, gaps, truncations, surveyed.last_valid_mark, committed_id)
+
+
+def _require_readable_disk(disk: DataFiles, surveyed: LogSurvey) -> None:
+    """Raise the disk's error if the log cannot be read at all, which is an outage and not damage.
+
+    Safety: nodes that share such an outage would otherwise all discard their logs as corrupt.
+    """
+    for segment_file in surveyed.files[-1:]:
+        with closing(disk.open(segment_file.name)) as file:
+            file.read_at(0, 1)
 
 
 def _last_trailer_committed_id(disk: DataFiles, surveyed: LogSurvey) -> EntryId:

@@ -86,7 +86,7 @@ def test_commit_update_is_sent_when_no_queued_append_can_be_stored() -> None:
     for _ in range(3):
         world.append("y", expect=7)
     world.settle()
-    assert world.nodes[1].shown == world.nodes[2].shown == 1
+    assert world.nodes[1].visible_id == world.nodes[2].visible_id == 1
 
 
 # --- conditions on a topic ------------------------------------------------------------------------

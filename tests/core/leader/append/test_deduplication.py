@@ -100,7 +100,7 @@ def test_keys_are_known_after_a_restart_and_after_adoption() -> None:
     disk = world.nodes[0].disk
     del disk.log[1:]
     disk.synced = 1
-    disk.committed = world.nodes[0].shown = EntryId(1)
+    disk.committed = world.nodes[0].visible_id = EntryId(1)
     world.restart(0)
     world.run(300)
     assert outcome(world, world.append("late", keys=("l",))) == stored(2)

@@ -26,9 +26,9 @@ def older_copy(master: Node) -> None:
 
 
 @pytest.mark.parametrize("nodes", [2, 3])
-@pytest.mark.parametrize("hurt", [corrupt_tail, older_copy])
+@pytest.mark.parametrize("lose_data", [corrupt_tail, older_copy])
 def test_single_voter_adopts_entries_from_a_follower(
-    hurt: Callable[[Node], None], nodes: int
+    lose_data: Callable[[Node], None], nodes: int
 ) -> None:
     world = RaftWorld(3, nodes=nodes, late="c")  # c is down, so no membership is appended
     concern = 2
@@ -39,8 +39,8 @@ def test_single_voter_adopts_entries_from_a_follower(
     world.run(1.0)
     master, copy = world.nodes["a"], world.nodes["b"]
     world.stop("a", power=False)
-    hurt(master)
-    world.shown["a"] = world.counted["a"] = 0
+    lose_data(master)
+    world.visible_id["a"] = world.counted["a"] = 0
     if nodes == 3:
         world.start("c")  # after a loss, the leader waits for all followers
     world.start("a")
@@ -56,12 +56,14 @@ def test_single_voter_adopts_entries_from_a_follower(
 class FixedLeaderWorld(RaftWorld):
     """A world whose first node is a fixed master."""
 
-    def new_node(self, name: str, *, named: tuple[str, ...]) -> Node:
-        kind = FixedLeaderNode if named else Node
-        return kind(name, begins=bool(named), named=named, disk=Disk(NodeId(name)))
+    def new_node(self, name: str, *, seed_urls: tuple[str, ...]) -> Node:
+        kind = FixedLeaderNode if seed_urls else Node
+        return kind(
+            name, is_initial_leader=bool(seed_urls), seed_urls=seed_urls, disk=Disk(NodeId(name))
+        )
 
 
-def hurt(world: RaftWorld, old: Disk | None) -> bool:
+def lose_data(world: RaftWorld, old: Disk | None) -> bool:
     """Make the leader lose entries that a running follower has. Return whether it could."""
     master, copies = world.nodes["a"], [one for one in world.nodes.values() if one.name != "a"]
     log = master.disk.log
@@ -105,7 +107,7 @@ def test_acknowledged_entries_survive_any_loss_of_a_single_voter(
                     world.start(name)
                 case 3 if world.nodes["a"].core is None and world.nodes["a"].disk.log:
                     old = deepcopy(world.nodes["a"].disk)
-                case 4 if hurt(world, old if rng.random() < 0.5 else None):
+                case 4 if lose_data(world, old if rng.random() < 0.5 else None):
                     old = None
                 case _:
                     concern, timeout = rng.choice((1, "all")), rng.choice((None, 50, 0))

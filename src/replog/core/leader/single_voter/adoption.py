@@ -151,7 +151,11 @@ def last_id_to_recover(peer: Peer, local_head: Head, *, has_lost_tail: bool) -> 
     report = peer.report
     if peer.state is LinkState.REPAIRING and report is not None and report.log_end is not None:
         # If the leader can repair the follower's corrupt range, the follower's entries after that
-        # range become readable, and the leader must recover them too.
-        last_id = report.damage[0].last_id
-        return report.log_end.last_id if last_id and last_id <= local_head.last_id else NO_ENTRY
+        # range become readable, and the leader must recover them too. Behind a read error, which
+        # may pass, the follower may also hold entries that the leader lost.
+        damage = report.damage[0]
+        may_hold_lost_entries = has_lost_tail and damage.is_read_error
+        if damage.last_id and (damage.last_id <= local_head.last_id or may_hold_lost_entries):
+            return report.log_end.last_id
+        return NO_ENTRY
     return last_available_id(peer) if has_lost_tail and peer.state is LinkState.AHEAD else NO_ENTRY

@@ -397,10 +397,14 @@ class SingleVoter:
                 refusal = Refusal(RefusalKind.STALE_EPOCH, self.superseded_reason)
                 self.replicas.refuse_link(peer, refusal, out, refusal_state=LinkState.REFUSED)
             elif self.phase in {StartupPhase.RECOVERING, StartupPhase.SERVING}:
-                self.replicas.send_welcome(peer, self.accepted_loss, out)
+                self._send_welcome(peer, out)
         # If this connection replaced the one that a fetch was using, finish that fetch.
         self._persist_fetched(out)
         self._maybe_open_epoch(out)
+
+    def _send_welcome(self, peer: Peer, out: list[Effect]) -> None:
+        loss = self.accepted_loss
+        self.replicas.send_welcome(peer, loss, out, may_lack_commits=self.needs_all_reports)
 
     def _handle_refusal(self, peer: Peer, refusal: Refusal, out: list[Effect]) -> None:
         """Handle a `Refusal`, in which a peer rejects this leader."""
@@ -565,7 +569,7 @@ class SingleVoter:
         out.append(LogMessage(LogLevel.INFO, f"this master started epoch {epoch}"))
         for peer in self.replicas.peers:
             if peer.is_awaiting_welcome:
-                self.replicas.send_welcome(peer, self.accepted_loss, out)
+                self._send_welcome(peer, out)
         self._pause_appends()
         self._advance_startup(out)
 

@@ -1,0 +1,78 @@
+"""Consumers that compete for leases, and the check that no granted lease is lost.
+
+PURE.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from replog.core.consumers import AcquireLease, ConsumerState
+from replog.core.effects import AnswerConsumer
+from replog.core.events import ConsumerRequested
+from replog.core.types import EntryId
+from tests.simulator.invariants import SEGMENTS
+from tests.simulator.violation import raise_violation
+
+if TYPE_CHECKING:
+    from tests.simulator.shell import SimNode
+    from tests.simulator.world import World
+
+CONSUMERS = ("mailer", "indexer")
+
+
+class Leases:
+    """The lease requests of one history.
+
+    Attributes:
+        may_be_lost: Whether a fault exceeded P3, so that only the entries are sure to survive.
+    """
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.may_be_lost = False
+        self._requests: dict[int, tuple[str, frozenset[str]]] = {}
+        """The consumer of each request, and the holders that were known when it was sent."""
+        self._granted: dict[str, set[str]] = {}
+        self._replaced: set[str] = set()
+        """The holders whose lease was granted before a later one was requested and granted."""
+
+    def acquire(self) -> None:
+        """Ask for a consumer's lease, on behalf of a new holder."""
+        world = self._world
+        node, request = world.clients.choose_node(), world.clients.next_number()
+        consumer = world.random.choice(CONSUMERS)
+        self._requests[request] = consumer, frozenset(self._granted.get(consumer, ()))
+        event = ConsumerRequested(request, consumer, AcquireLease(f"holder {request}", EntryId(0)))
+        world.deliver_soon(node, lambda: node.deliver(event))
+
+    def answered(self, answer: AnswerConsumer) -> None:
+        consumer, earlier = self._requests.pop(answer.request)
+        if isinstance(answer.outcome, ConsumerState):
+            self._world.count("lease granted")
+            self._granted.setdefault(consumer, set()).add(answer.outcome.holder)
+            self._replaced |= earlier
+
+    def check_final_state(self, master: SimNode) -> None:
+        """Check that the log has the latest leases, and that the master knows them."""
+        holders = _stored_holders(master)
+        is_lost = self._granted.keys() - holders.keys() or self._replaced & {*holders.values()}
+        if is_lost and not self.may_be_lost:
+            raise_violation("P2", f"leases went to {self._granted}, but the log has {holders}")
+        known = {name: one.holder for name, one in master.core.leader.offsets.all().items()}
+        if known != holders:
+            raise_violation("P2", f"the master knows the holders {known}, but stores {holders}")
+
+
+def _stored_holders(node: SimNode) -> dict[str, str]:
+    """Return the holder of each lease, from the segment headers and the batch trailers."""
+    holders = {}
+    for _, file in node.disk.durable_files(SEGMENTS):
+        for line in file.durable.splitlines():
+            if b'"consumers":' in line:
+                [record] = json.loads(line).values()
+                holders |= {
+                    name: one.get("holder", "") for name, one in record["consumers"].items()
+                }
+    return holders

@@ -1,0 +1,107 @@
+"""The states that need an operator, and what the manual tells the operator to do in them.
+
+PURE.
+
+After the faults stop, the operator acts only in these states. From any other state the cluster must
+recover by itself, and no node is restarted. No entry may be lost because of the operator.
+docs/internals/simulator.md gives the reason for each state.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from replog.core.write_concern import majority
+from replog.node.status import Role
+from tests.simulator.clock import seconds
+
+if TYPE_CHECKING:
+    from tests.simulator.shell import SimNode
+    from tests.simulator.world import World
+
+INTERVAL = seconds(12.0)
+
+
+def keep_watching(world: World) -> None:
+    """Look at the cluster periodically, but wait for hung disks, which may hold missing entries."""
+
+    def look() -> None:
+        if not any(node.reader is not None and node.reader.hangs for node in world.nodes):
+            (_help_voters if world.profile.has_failover else _help_fixed_master)(world)
+        keep_watching(world)
+
+    world.clock.after(INTERVAL, look)
+
+
+def _help_fixed_master(world: World) -> None:
+    master = world.master
+    if not master.is_leading:
+        return
+    damage, voter = master.core.state.damage, master.core.single_voter
+    has_lost_tail = bool(damage and damage[0].last_id is None) or bool(voter.incomplete_reason)
+    is_superseded = bool(voter.superseded_reason)
+    if has_lost_tail or is_superseded:
+        world.count(f"operator: {'lost tail' if has_lost_tail else 'superseded master'}")
+        world.end_process(master, lost_power=False)
+        world.restart_with_flags(master, takes_over=is_superseded, accepts_loss=has_lost_tail)
+
+
+def _help_voters(world: World) -> None:
+    with_log = [node for node in world.nodes if node.core and node.core.state.log_id]
+    if any(node.is_leading for node in world.nodes) or not with_log:
+        if world.master.is_leading and world.master.core.single_voter is not None:
+            _help_fixed_master(world)  # Before its first membership, a log has one voter.
+        return
+    survivor = max(with_log, key=_recency)
+    members = survivor.core.members or world.membership.committed
+    voter_ids = {world.first_master_id} if members is None else members.voters
+    voters = [node for node in world.nodes if node.node_id in voter_ids and node.core]
+    intact = [node for node in voters if not node.core.state.has_lost_tail]
+    quorum = majority(len(voter_ids))
+    is_unanimity_possible = len(voters) == len(voter_ids) and all(map(_knows_voters, voters))
+    listed_urls = {member.peer_url for member in members.nodes} if members else set()
+    moved = [node for node in voters if members and node.url not in listed_urls]
+    if len(voters) >= quorum > len([node for node in intact if node not in moved]) and (
+        moved and "operator: moved voter" not in world.counts
+    ):
+        world.count("operator: moved voter")
+        for node in filter(lambda node: node.core.members, with_log):
+            _restart_with_seeds(world, node, [other.url for other in moved if other is not node])
+    elif len(voters) < quorum:
+        world.count("operator: lost majority")
+        _restart_as_master(world, survivor, takes_over=True, accepts_loss=False)
+    elif len(intact) < quorum and not is_unanimity_possible:
+        world.count("operator: lost tails")
+        takes_over = sum(map(_knows_voters, voters)) < quorum or not _knows_voters(survivor)
+        _restart_as_master(world, survivor, takes_over=takes_over, accepts_loss=True)
+
+
+def _recency(node: SimNode) -> tuple[int, int, int]:
+    head, members = node.core.state.durable_head, node.core.members
+    return head.epoch, head.last_id, members.sequence_number if members else 0
+
+
+def _knows_voters(node: SimNode) -> bool:
+    """Whether a node still has the latest membership that it ever stored."""
+    members, state = node.directory.log.members, node.directory.state
+    number = members.sequence_number if members else 0
+    return not state.is_loss_unsettled or number >= state.list_number
+
+
+def _restart_with_seeds(world: World, node: SimNode, urls: list[str]) -> None:
+    """Start a node once with `--role master --secondary URL` for each of `urls`, if any."""
+    if urls:
+        settings, node.role, node.seed_urls = (node.role, node.seed_urls), Role.MASTER, tuple(urls)
+        world.end_process(node, lost_power=False)
+        world.start(node)
+        node.role, node.seed_urls = settings
+
+
+def _restart_as_master(
+    world: World, node: SimNode, *, takes_over: bool, accepts_loss: bool
+) -> None:
+    """Start a node once with `--role master` and the given flags."""
+    role, node.role, world.leases.may_be_lost = node.role, Role.MASTER, True
+    world.end_process(node, lost_power=False)
+    world.restart_with_flags(node, takes_over=takes_over, accepts_loss=accepts_loss)
+    node.role, node.takes_over = role, False

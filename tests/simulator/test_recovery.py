@@ -1,0 +1,425 @@
+"""Scripted recoveries from sequences of faults that random histories rarely produce.
+
+`check_recovery` ends the faults, and then requires every guarantee.
+"""
+
+from __future__ import annotations
+
+import errno
+
+import pytest
+
+from replog.core.effects import Stored
+from replog.core.leader.progress import LinkState
+from replog.core.raft import RaftRole
+from replog.node.status import Role
+from replog.storage.segment_index import INDEX_SPACING_BYTES
+from tests.simulator.actions import trim
+from tests.simulator.clock import seconds
+from tests.simulator.history import check_recovery
+from tests.simulator.invariants import SEGMENTS
+from tests.simulator.scenarios import (
+    append,
+    cluster,
+    corrupt_entry,
+    fill_segment,
+    find_damage,
+    in_both_modes,
+    isolate,
+    kill_nodes,
+    lose_entries_after,
+    start_nodes,
+    transfer_leadership,
+    wait_until,
+)
+
+
+def recover_without_an_operator(world) -> None:
+    check_recovery(world)
+    assert not [event for event in world.counts if event.startswith("operator")]
+
+
+def first_id_on(node) -> int:
+    return node.directory.log.first_id
+
+
+# --- corruption ---------------------------------------------------------------------------------
+
+
+def test_logs_corrupted_at_different_offsets_repair_each_other_without_a_master() -> None:
+    world = cluster()
+    kill_nodes(world, world.nodes)
+    for node, entry_id in zip(world.nodes, (10, 8, 6), strict=True):
+        corrupt_entry(world, node, entry_id)
+    start_nodes(world, world.nodes)
+    for node in world.nodes:
+        for _ in node.disk.cached_files(SEGMENTS):
+            node.reader.scrub()
+    assert all(node.directory.log.damage for node in world.nodes)
+    recover_without_an_operator(world)
+
+
+def test_no_node_campaigns_if_every_copy_of_an_entry_is_corrupt() -> None:
+    world = cluster()
+    epoch = world.master.core.epoch
+    kill_nodes(world, world.nodes)
+    for node in world.nodes:
+        corrupt_entry(world, node, 11)
+    start_nodes(world, world.nodes)
+    world.run_for(seconds(10.0))
+    assert all(node.core.state.damage for node in world.nodes)
+    assert {node.core.epoch for node in world.nodes} == {epoch}
+
+
+def test_master_finds_its_corruption_when_a_follower_rejects_its_bytes() -> None:
+    """A read checks only the CRC-32s between two index points."""
+    world = cluster(segment_bytes_max=100_000)
+    master, behind = world.master, world.secondaries[0]
+    kill_nodes(world, [behind])
+    entry_id = append(world, "majority", size=INDEX_SPACING_BYTES).last_id
+    append(world, "majority")
+    world.run_for(seconds(1.0))  # No client may read it, because its read would not notice either.
+    corrupt_entry(world, master, entry_id, keeps_crc=True)
+    master.directory.log._recent.clear()
+    start_nodes(world, [behind])
+    wait_until(world, lambda: master.core.state.damage)
+    assert world.counts["refusal: bad-bytes"]
+    recover_without_an_operator(world)
+
+
+def test_node_whose_only_membership_is_corrupt_finds_its_peers_without_a_master() -> None:
+    world = cluster(segment_bytes_max=100_000)
+    master, (other, lost) = world.master, world.secondaries
+    kill_nodes(world, [other, lost])
+    append(world, "majority")  # Only the damaged node can win the next election.
+    kill_nodes(world, [master])
+    master.seed_urls = ()
+    world.faults.corrupt_batch(master, world.faults.stored_batches(master)[0])
+    start_nodes(world, [master, other])
+    assert master.core.members is None
+    wait_until(world, lambda: world.is_serving)
+    start_nodes(world, [lost])
+    recover_without_an_operator(world)
+
+
+def test_repair_fetches_the_empty_batches_at_the_end_of_a_corrupt_range() -> None:
+    world = cluster(window=1)
+    master, (successor, damaged) = world.master, world.secondaries
+    transfer_leadership(world, successor)
+    transfer_leadership(world, master)
+    append(world, "all")
+    *_, entry, first_empty, second_empty, _ = world.faults.stored_batches(damaged)
+    for batch in (entry, first_empty, second_empty):
+        world.faults.corrupt_batch(damaged, batch)
+    find_damage(world, damaged)
+    recover_without_an_operator(world)
+    assert "refusal: diverged" not in world.counts
+
+
+# --- lost segments ------------------------------------------------------------------------------
+
+
+def lose_segments_through(world, node, last_id: int) -> None:
+    for name, _ in node.disk.durable_files(SEGMENTS):
+        if int(name[:20]) <= last_id:
+            node.disk.lose_file(SEGMENTS, name)
+    world.checker.lost_oldest_id = last_id
+    world.faults.record_loss(node)
+    node.reader.scrub()
+
+
+@pytest.mark.parametrize("is_new_master", [True, False])
+def test_follower_keeps_replicating_if_it_rejoins_while_it_restores_a_segment(is_new_master):
+    world = cluster()
+    successor, restoring = world.secondaries
+    last_id = fill_segment(world)
+    append(world, "all")
+    world.repair_time = lambda: seconds(1.0)
+    lose_segments_through(world, restoring, last_id)
+    wait_until(world, lambda: restoring.core.state.repair.is_storing_repair)
+    if is_new_master:
+        transfer_leadership(world, successor)
+    else:
+        isolate(world, restoring)
+        world.network.resume()
+    recover_without_an_operator(world)
+
+
+def test_lost_segment_is_restored_if_the_next_one_starts_with_an_empty_batch() -> None:
+    world = cluster()
+    successor, restoring = world.secondaries
+    last_id = fill_segment(world)
+    transfer_leadership(world, successor)
+    append(world, "all")
+    lose_segments_through(world, restoring, last_id)
+    recover_without_an_operator(world)
+    assert first_id_on(restoring) == 1
+
+
+# --- trims --------------------------------------------------------------------------------------
+
+
+def test_follower_that_missed_a_trim_deletes_its_damage_in_the_trimmed_segments() -> None:
+    world = cluster()
+    damaged, other = world.secondaries
+    isolate(world, damaged)
+    corrupt_entry(world, damaged, 2)
+    find_damage(world, damaged)
+    trim(world, 12)
+    wait_until(world, lambda: first_id_on(other) > 2)  # No node can supply the entry any more.
+    recover_without_an_operator(world)
+    assert "truncated to quarantine" not in world.counts, "it keeps the rest of its log"
+
+
+def test_damaged_follower_that_discards_acknowledged_entries_records_a_lost_tail() -> None:
+    """Otherwise it could elect the third node, which lacks a committed entry."""
+    world = cluster()
+    master, (damaged, slow) = world.master, world.secondaries
+    last_id = fill_segment(world)
+    slow.suspend()
+    assert isinstance(append(world, "majority"), Stored)
+    isolate(world, damaged)
+    world.network.drop_messages_to(damaged)
+    slow.wake()
+    corrupt_entry(world, damaged, 2)
+    find_damage(world, damaged)
+    assert damaged.core.state.commit_index == last_id, "it has not heard of the commit"
+    trim(world, last_id + 1)
+    wait_until(world, lambda: first_id_on(master) == last_id + 1)
+    world.network.resume()
+    wait_until(world, lambda: "truncated to quarantine" in world.counts)
+    assert damaged.directory.state.is_loss_unsettled
+    recover_without_an_operator(world)
+    assert not damaged.directory.state.is_loss_unsettled
+
+
+@in_both_modes
+def test_corrupt_first_batch_of_a_trimmed_log_is_repaired(has_failover: bool) -> None:
+    world = cluster(has_failover=has_failover, window=1)
+    damaged = world.secondaries[0]
+    last_id = fill_segment(world)
+    for _ in range(2):
+        append(world, "all")
+    trim(world, last_id + 1)
+    wait_until(world, lambda: all(first_id_on(node) == last_id + 1 for node in world.nodes))
+    corrupt_entry(world, damaged, last_id + 1)
+    find_damage(world, damaged)
+    recover_without_an_operator(world)
+
+
+def test_fixed_master_adopts_its_lost_log_from_a_secondary_that_missed_a_trim() -> None:
+    """The other secondary shares no entry with what the master copies first."""
+    world = cluster(has_failover=False, window=1)
+    master, behind = world.master, world.secondaries[0]
+    last_id = fill_segment(world)
+    append(world, "all")
+    isolate(world, behind)
+    trim(world, last_id + 1)
+    world.run_for(seconds(2.0))
+    assert [first_id_on(node) for node in world.nodes] == [last_id + 1, 1, last_id + 1]
+    kill_nodes(world, [master])
+    lose_entries_after(world, master, last_id)
+    recover_without_an_operator(world)
+
+
+def test_fixed_master_applies_a_trim_that_it_lost_and_adopts_again() -> None:
+    world = cluster(has_failover=False)
+    master, (holder, absent) = world.master, world.secondaries
+    last_id = fill_segment(world)
+    append(world, "all")
+    kill_nodes(world, [absent])
+    trim(world, last_id + 1)
+    wait_until(world, lambda: holder.directory.log.latest_membership_record)
+    kill_nodes(world, [holder, master])
+    lose_entries_after(world, master, last_id)
+    recover_without_an_operator(world)
+    assert first_id_on(master) == last_id + 1
+
+
+# --- read errors that pass ----------------------------------------------------------------------
+
+
+def fail_all_reads(world, nodes, error: int = errno.EIO) -> None:
+    for node in nodes:
+        node.disk.read_error = error
+        world.checker.nodes[node.name].has_read_errors = True
+        world.checker.mark_corrupt(node.name)
+
+
+@in_both_modes
+def test_cluster_resumes_without_a_restart_after_reads_failed_everywhere(has_failover) -> None:
+    world = cluster(has_failover=has_failover)
+    processes = [node.process for node in world.nodes]
+    fail_all_reads(world, world.nodes)
+    for node in world.nodes:
+        find_damage(world, node)
+    world.run_for(seconds(2.0))
+    recover_without_an_operator(world)
+    assert [node.process for node in world.nodes] == processes
+
+
+@in_both_modes
+def test_nodes_that_start_while_no_read_succeeds_discard_nothing(has_failover: bool) -> None:
+    world = cluster(has_failover=has_failover)
+    kill_nodes(world, world.nodes)
+    fail_all_reads(world, world.nodes)
+    start_nodes(world, world.nodes)
+    world.run_for(seconds(5.0))
+    recover_without_an_operator(world)
+    assert "truncated to quarantine" not in world.counts
+
+
+def test_corruption_behind_a_read_error_is_repaired_once_the_error_passes() -> None:
+    """No other node has the whole range that the read error covered."""
+    world = cluster(has_failover=False, entries=1)
+    master = world.master
+    kill_nodes(world, world.secondaries)
+    append(world, 1)
+    world.run_for(seconds(2.0))
+    corrupt_entry(world, master, 1)
+    fail_all_reads(world, [master])
+    find_damage(world, master)
+    assert master.core.state.damage[0].last_id == 2
+    recover_without_an_operator(world)
+
+
+def test_fixed_master_waits_for_lost_entries_that_a_secondary_cannot_read_yet() -> None:
+    world = cluster(has_failover=False, entries=0)
+    master, (holder, behind) = world.master, world.secondaries
+    kill_nodes(world, [behind])
+    master.sync_hook = lambda: seconds(0.1)
+    request = world.clients.append(concern=2)
+    wait_until(world, lambda: holder.core.state.durable_head.last_id)
+    world.network.pause(master.name, holder.name)  # It never learns that the entry is committed.
+    wait_until(world, lambda: isinstance(request.outcome, Stored))
+    world.network.drop_messages_to(holder)
+    kill_nodes(world, [master])
+    master.disk.lose_end(SEGMENTS, master.disk.cached_files(SEGMENTS)[0][0], 0)
+    master.disk.lose_file("/data", "marks")
+    world.faults.record_loss(master)
+    fail_all_reads(world, [holder])
+    find_damage(world, holder)
+    world.network.resume()
+    start_nodes(world, [master, behind])
+    world.run_for(seconds(5.0))
+    assert not world.is_serving
+    recover_without_an_operator(world)
+
+
+# --- elections ----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_cluster_continues_with_the_longest_log_when_all_logs_lose_their_tails(seed: int) -> None:
+    world = cluster(seed)
+    master = world.master
+    isolate(world, master)
+    for _ in range(2):
+        world.clients.append(concern=1, node=master)
+        world.run_for(seconds(0.6))
+    kill_nodes(world, world.nodes)
+    for node in world.nodes:
+        lose_entries_after(world, node, 12 if node is master else 10)
+    start_nodes(world, world.nodes)
+    assert all(node.core.state.has_lost_tail for node in world.nodes)
+    recover_without_an_operator(world)
+    assert world.master is master
+
+
+def test_new_master_replaces_a_link_on_which_no_hello_arrived() -> None:
+    world = cluster()
+    old, (winner, silent) = world.master, world.secondaries
+    world.network.cut(winner, silent)
+    remote = next(one for one in winner.core.remotes if one.peer_url == silent.url)
+    wait_until(world, lambda: remote.link is None)
+    silent.suspend()  # Its host accepts the next connection, and then loses power.
+    wait_until(world, lambda: remote.link is not None)
+    world.network.process_ended(silent, silently=True)
+    world.faults.lose_power(silent)
+    transfer_leadership(world, winner)
+    assert old.core.role is RaftRole.FOLLOWER
+    recover_without_an_operator(world)
+
+
+def test_learner_gets_no_vote_until_it_has_a_batch_of_the_take_over() -> None:
+    """It could not use that vote, so nobody could be elected if the new master then restarted."""
+    world = cluster()
+    survivor, learner = world.secondaries
+    world.faults.wipe(world.master)
+    kill_nodes(world, [survivor])
+    survivor.role = Role.MASTER
+    world.restart_with_flags(survivor, takes_over=True)
+    survivor.role, survivor.takes_over = Role.SECONDARY, False
+    wait_until(world, lambda: survivor.is_leading)
+    peers = survivor.core.leader.replicas.peers
+    wait_until(world, lambda: any(peer.state is LinkState.STREAMING for peer in peers))
+    learner.suspend()
+    world.run_for(seconds(1.0))
+    kill_nodes(world, [survivor, learner])
+    recover_without_an_operator(world)
+
+
+def test_master_refuses_a_read_whose_lag_limit_is_shorter_than_a_round_trip() -> None:
+    world = cluster(latency=(300, 300))
+    read = world.clients.read(world.master, max_lag=1)
+    wait_until(world, lambda: read.answer, within_s=1.0)
+    assert not read.answer.is_fresh_enough
+
+
+# --- lost volumes -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("survivor", range(3))
+def test_two_empty_volumes_wait_for_the_survivor_and_for_an_operator(survivor: int) -> None:
+    world = cluster()
+    lost = [node for node in world.nodes if node is not world.nodes[survivor]]
+    kill_nodes(world, world.nodes)
+    world.faults.wipe(*lost)
+    start_nodes(world, lost)
+    world.run_for(seconds(10.0))
+    assert [node.core.state.log_id for node in lost] == [None, None]
+    check_recovery(world)
+    assert world.counts["operator: lost majority"] == 1
+
+
+def test_take_over_by_a_replacement_removes_the_member_that_it_replaced() -> None:
+    world = cluster()
+    master, (replaced, lost) = world.master, world.secondaries
+    kill_nodes(world, [lost])
+    world.faults.wipe(replaced)
+    start_nodes(world, [replaced])  # It copies the log, but no majority can add it.
+    wait_until(world, lambda: replaced.core.state.durable_head == master.core.state.durable_head)
+    for node in (master, lost):
+        world.faults.install_empty_disk(node)
+    check_recovery(world)
+    assert world.master is replaced
+    assert len(world.membership.committed.nodes) == 3
+
+
+@in_both_modes
+def test_replacement_stays_incomplete_if_it_is_killed_after_its_first_batch(has_failover) -> None:
+    world = cluster(has_failover=has_failover, window=1, tick=(3000, 3000))
+    replaced = world.secondaries[0]
+    world.faults.wipe(replaced)
+    start_nodes(world, [replaced])
+    wait_until(world, lambda: replaced.core.state.visible_id)
+    kill_nodes(world, [replaced])
+    start_nodes(world, [replaced])
+    assert 0 < replaced.core.state.visible_id < 12
+    assert replaced.completeness.incomplete_log() is not None
+    recover_without_an_operator(world)
+
+
+def test_replacement_is_incomplete_while_its_master_recovers_lost_entries() -> None:
+    world = cluster(has_failover=False, window=1, sync=(2000, 2000), entries=0)
+    for _ in range(6):
+        world.clients.append(concern="all")
+        world.run_for(seconds(2.0))
+    master, replaced = world.master, world.secondaries[0]
+    kill_nodes(world, [master])
+    lose_entries_after(world, master, 1)
+    world.faults.wipe(replaced)
+    start_nodes(world, [master, replaced])
+    wait_until(world, lambda: replaced.core.state.visible_id >= 2)
+    assert replaced.completeness.incomplete_log() is not None
+    recover_without_an_operator(world)
