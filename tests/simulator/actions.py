@@ -179,7 +179,7 @@ def duplicate_message(world: World, node: SimNode) -> None:
     world.network.duplicates += world.random.choice((1, 1, 5))
 
 
-def isolate(world: World, node: SimNode) -> None:
+def isolate_master(world: World, _: SimNode) -> None:
     """Partition the master from all other nodes in both directions."""
     world.count("isolated master")
     for other in world.secondaries:
@@ -268,7 +268,7 @@ def ask_replaced_master(world: World, _: SimNode) -> None:
     old, clients = world.master, world.clients
     for other in world.secondaries:
         world.network.cut(old, other)
-    isolate(world, old)
+    isolate_master(world, old)
     if not world.clock.wait_for(
         lambda: world.master is not old and world.is_serving, within=seconds(2.0)
     ):
@@ -298,7 +298,7 @@ HANDLERS: dict[str, Callable[[World, SimNode], None]] = {
     "restart": restart,
     "cut connection": cut_connection,
     "pause": pause,
-    "isolate master": isolate,
+    "isolate master": isolate_master,
     "slow network": slow_network,
     "resume": resume,
     "wipe": lambda world, node: world.faults.wipe(node),

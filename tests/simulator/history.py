@@ -114,6 +114,7 @@ def check_recovery(world: World) -> None:
         _step_before_deadline(world, deadline, "the logs differ or a request is still waiting")
     _check_final_state(world)
     _check_linearizable_reads(world, deadline)
+    _check_receipt(world, deadline)
     world.clients.check_no_read_waits()
 
 
@@ -140,6 +141,16 @@ def _check_linearizable_reads(world: World, deadline: int) -> None:
         for name in retry_on:
             reads[name] = world.clients.read(world.node(name), is_linearizable=True, timeout=300)
         _step_before_deadline(world, deadline, f"not all of {reads} succeeded")
+
+
+def _check_receipt(world: World, deadline: int) -> None:
+    """Check that the master confirms that all nodes hold the last entry."""
+    receipt = None
+    while receipt is None or not isinstance(receipt.outcome, Stored):
+        if receipt is None or receipt.request not in world.clients.receipts:
+            entry_id = world.checker.committed_id
+            receipt = world.clients.request_receipt(entry_id, concern="all", timeout=None)
+        _step_before_deadline(world, deadline, f"{receipt} does not succeed")
 
 
 def _is_met(read: Read) -> bool:
@@ -214,6 +225,8 @@ def _has_converged(world: World) -> bool:
 def _check_final_state(world: World) -> None:
     """Check the bytes of every disk for all entries that were guaranteed to survive."""
     checker = world.checker
+    if dropped := world.membership.dropped_founders:
+        raise_violation("P9", f"{dropped} left the cluster without a request")
     contents = set()
     for node in _members(world):
         checker.check_disk(node.name)

@@ -143,7 +143,7 @@ class Checker:
             self.trimmed_id, self.lost_oldest_id
         ):
             raise_violation("P2", f"{name} deleted the entries up to {record.view.missing_id}")
-        if not record.is_corrupt:
+        if not record.is_corrupt or record.has_intact_bytes:
             self._check_committed_prefix(record)
         if not record.view.is_readable:
             return  # A write became durable during its rollback, so no node counts it.
@@ -512,7 +512,20 @@ class Checker:
         ) = 0
         record.is_corrupt = record.has_read_errors
 
+    def mark_unreadable(self, name: str, *, is_intermittent: bool = False) -> None:
+        """Record that reads fail, which may hide entries but is no reason to delete them.
+
+        Intermittent errors look like bad blocks, so a node may replace what another node has.
+        """
+        record = self.nodes[name]
+        has_intact_bytes = (
+            record.has_intact_bytes or not record.is_corrupt
+        ) and not is_intermittent
+        self.mark_corrupt(name)
+        record.has_read_errors, record.has_intact_bytes = True, has_intact_bytes
+
     def mark_corrupt(self, name: str) -> None:
         record = self.nodes[name]
+        record.has_intact_bytes = False
         record.is_corrupt = True
         record.read_floor_id = record.visible_id_before_kill = 0

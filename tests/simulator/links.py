@@ -71,4 +71,4 @@ class SimDiallers:
     def _dial(self, index: PeerIndex) -> None:
         if index in self._urls:
             world = self._node.world
-            world.network.dial(self._node, world.node_at(self._urls[index]), index)
+            world.network.dial(self._node, partial(world.node_at, self._urls[index]), index)

@@ -57,6 +57,12 @@ class Membership:
         return [node for node in listed if node.name not in self._leaving]
 
     @property
+    def dropped_founders(self) -> list[str]:
+        """The names of the founding nodes that are no members, although nobody removed them."""
+        staying = (node for node in self._founders if node.name not in self._leaving)
+        return [node.name for node in staying if node not in self.nodes]
+
+    @property
     def is_stable(self) -> bool:
         """Whether there is a membership, in which all nodes vote under their present ids."""
         return self.committed is not None and all(
@@ -116,12 +122,16 @@ class Membership:
             self._world.clock.after(COMMAND_RETRY_INTERVAL, lambda: self._announce_move(node))
 
     def swap_volumes(self) -> None:
-        """Restart two nodes with each other's volumes. Addresses and settings stay behind."""
-        if not self._can_change() or len(self.nodes) < 2:
+        """Restart two nodes with each other's volumes. Addresses and settings stay behind.
+
+        With `--role master`, a secondary's volume that has no membership yet would refuse to start.
+        """
+        nodes = [node for node in self.nodes if node.core and node.directory.state.has_failover]
+        if not self._can_change() or len(nodes) < 2:
             return
         world = self._world
         world.count("volumes swapped")
-        first, second = self._moved = world.random.sample(self.nodes, 2)
+        first, second = self._moved = world.random.sample(nodes, 2)
         for node in self._moved:
             world.faults.kill(node)
         for setting in ("url", "role", "seed_urls"):

@@ -11,6 +11,7 @@ holds all messages and notifies neither end.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
@@ -87,8 +88,10 @@ class Network:
         self.duplicates = 0
         self.counts: dict[str, int] = {}
 
-    def dial(self, dialler: Host, target: Host | None, peer_index: PeerIndex) -> None:
-        """Try to connect, and report the result after a delay. None is an unused address."""
+    def dial(
+        self, dialler: Host, resolve: Callable[[], Host | None], peer_index: PeerIndex
+    ) -> None:
+        """Try to connect to the host that `resolve` returns on arrival, and report the result."""
         process = dialler.process
         assert process is not None
 
@@ -100,6 +103,7 @@ class Network:
         def arrive() -> None:
             if dialler.process != process:
                 return
+            target = resolve()
             if target is None or self._is_silent(dialler, target):
                 self._clock.after(CONNECT_TIMEOUT, lambda: fail("no answer"))
             elif target.process is None:

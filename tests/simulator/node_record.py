@@ -27,6 +27,7 @@ class NodeRecord:
             the log as whole.
         may_lag: Whether a power loss may have lowered the stored commit id below `presented_id`.
         has_read_errors: Whether reads fail, or the node still takes such failures for damage.
+        has_intact_bytes: Whether `is_corrupt` is only due to read errors.
         is_corrupt: Whether the disk was corrupted and has not been seen intact since.
     """
 
@@ -41,4 +42,5 @@ class NodeRecord:
     presented_id: int = 0
     may_lag: bool = False
     has_read_errors: bool = False
+    has_intact_bytes: bool = False
     is_corrupt: bool = False

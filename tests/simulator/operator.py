@@ -61,6 +61,8 @@ def _help_voters(world: World) -> None:
     is_unanimity_possible = len(voters) == len(voter_ids) and all(map(_knows_voters, voters))
     listed_urls = {member.peer_url for member in members.nodes} if members else set()
     moved = [node for node in voters if members and node.url not in listed_urls]
+    if any(_recency(node) == _recency(survivor) for node in moved if node in intact):
+        moved = []  # It dials the others, and can win their votes.
     if len(voters) >= quorum > len([node for node in intact if node not in moved]) and (
         moved and "operator: moved voter" not in world.counts
     ):

@@ -72,6 +72,7 @@ class Receipt(AckRequest):
     """A request for the number of copies of a stored entry (P2)."""
 
     id: int
+    outcome: AppendOutcome | None = None
 
 
 @dataclass(slots=True)

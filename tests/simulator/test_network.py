@@ -46,7 +46,7 @@ class Pair:
         self.master, self.secondary = RecordingHost("m"), RecordingHost("s")
 
     def dial(self) -> None:
-        self.network.dial(self.master, self.secondary, PeerIndex(0))
+        self.network.dial(self.master, lambda: self.secondary, PeerIndex(0))
 
     def settle(self, within: int = seconds(10.0)) -> None:
         until = self.clock.now + within

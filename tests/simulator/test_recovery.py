@@ -242,8 +242,7 @@ def test_fixed_master_applies_a_trim_that_it_lost_and_adopts_again() -> None:
 def fail_all_reads(world, nodes, error: int = errno.EIO) -> None:
     for node in nodes:
         node.disk.read_error = error
-        world.checker.nodes[node.name].has_read_errors = True
-        world.checker.mark_corrupt(node.name)
+        world.checker.mark_unreadable(node.name)
 
 
 @in_both_modes
@@ -267,6 +266,36 @@ def test_nodes_that_start_while_no_read_succeeds_discard_nothing(has_failover: b
     world.run_for(seconds(5.0))
     recover_without_an_operator(world)
     assert "truncated to quarantine" not in world.counts
+
+
+def test_nodes_that_start_while_their_last_segment_is_unreadable_discard_nothing() -> None:
+    world = cluster()
+    kill_nodes(world, world.nodes)
+    fail_all_reads(world, world.nodes)
+    for node in world.nodes:
+        *_, (last, _) = node.disk.cached_files(SEGMENTS)
+        node.disk.unreadable_path = f"{SEGMENTS}/{last}"
+    start_nodes(world, world.nodes)
+    world.run_for(seconds(5.0))
+    assert all(node.core.state.damage for node in world.nodes)
+    recover_without_an_operator(world)
+    assert "truncated to quarantine" not in world.counts
+
+
+def test_one_repair_clears_every_range_that_has_become_readable() -> None:
+    world = cluster()
+    node = world.secondaries[0]
+    node.writer.probe_disk = lambda: None  # A recheck would clear the ranges too.
+    isolate(world, node)
+    fail_all_reads(world, [node])
+    for name, _ in reversed(node.disk.cached_files(SEGMENTS)[:2]):
+        node.disk.unreadable_path = f"{SEGMENTS}/{name}"
+        find_damage(world, node)
+    wait_until(world, lambda: len(node.core.state.damage) == 2)
+    node.disk.read_error = None
+    world.network.resume()
+    wait_until(world, lambda: not node.core.state.damage)
+    assert world.counts["effect: Repair"] == 1
 
 
 def test_corruption_behind_a_read_error_is_repaired_once_the_error_passes() -> None:

@@ -59,12 +59,12 @@ class Completeness:
         self._needs_first_commit_index = not core.state.intact_id
         self._awaited_tail = MissingTail(NO_ENTRY, is_damaged=False)
         """What this node needs before it serves reads, unless it catches up with a master first."""
+        self._needs_confirmation = False
+        """`_awaited_tail` may be too low, so the log is whole only once the node catches up."""
         if stored_tail is not None and (stored_tail.is_damaged or core.state.intact_id):
             self._awaited_tail = stored_tail
-        self._needs_confirmation = self._awaited_tail.last_id > (
-            core.state.visible_id if self._awaited_tail.is_damaged else NO_ENTRY
-        )
-        """`_awaited_tail` may be too low, so the log is whole only once the node catches up."""
+            is_restored = stored_tail.is_damaged and core.state.visible_id >= stored_tail.last_id
+            self._needs_confirmation = not is_restored
         for damage in core.state.damage:
             if damage.last_id is None:  # Nothing tells how far the lost tail reached.
                 last_id = max(self._awaited_tail.last_id, damage.max_possibly_acked_id)
@@ -142,7 +142,7 @@ class Completeness:
         if not self.has_caught_up and state.applied_id < awaited.last_id:
             tail = awaited
         elif not self.has_caught_up and (self._needs_confirmation or is_unknown):
-            tail = MissingTail(max(awaited.last_id, EntryId(1)), is_damaged=False)
+            tail = MissingTail(awaited.last_id, is_damaged=False)
         has_withdrawn = state.has_withdrawn_entries and self._core.leader is None
         if has_withdrawn and (tail is None or tail.last_id <= state.withdrawn_id):
             tail = MissingTail(state.withdrawn_id, is_damaged=True)

@@ -34,7 +34,7 @@ from replog.core.events import (
     LogStartChanged,
 )
 from replog.core.leader.progress import FRAME_BYTES
-from replog.core.messages import Batches, Damage, FetchEnd, ProbeResponse
+from replog.core.messages import FETCH_BYTES_MAX, Batches, Damage, FetchEnd, ProbeResponse
 from replog.core.types import GENESIS, EntryId, Head
 from replog.storage.log import Log
 
@@ -194,8 +194,8 @@ class ReadJobs:
         batches: list[Batches] = []
         remaining_bytes = job.size_max
         # The peer takes a response that reaches `through` for complete, so it must also hold the
-        # empty batches after that entry.
-        while remaining_bytes > 0 or after.last_id == job.through:
+        # empty batches after that entry. They may double its size.
+        while remaining_bytes > (-FETCH_BYTES_MAX if after.last_id == job.through else 0):
             size_max = min(remaining_bytes, FRAME_BYTES) if remaining_bytes > 0 else FRAME_BYTES
             run = self._log.read_batches(after, through=job.through, size_max=size_max)
             if run is None:

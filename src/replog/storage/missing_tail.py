@@ -26,7 +26,7 @@ class MissingTailFile:
         self._path = join(directory, MISSING_TAIL_FILE_NAME)
 
     def load(self) -> MissingTail | None:
-        """Return None if there is no file. An unreadable file counts as one that needs no entry."""
+        """Return None if there is no file. An unreadable file counts as one that names no entry."""
         try:
             if not self._filesystem.exists(self._path):
                 return None

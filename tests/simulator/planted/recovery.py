@@ -6,6 +6,7 @@ PURE.
 from __future__ import annotations
 
 from replog.core.follower.follower import Follower
+from replog.core.follower.handshake import Handshake
 from replog.core.leader.leader import Leader
 from replog.core.leader.membership_changes import MembershipChanges
 from replog.core.leader.reads import LeaderReads
@@ -13,8 +14,9 @@ from replog.core.leader.replication import Replicator
 from replog.core.leader.single_voter import adoption, reasons
 from replog.core.raft import Raft
 from replog.node.completeness import Completeness
+from replog.node.disk_jobs import DiskJobs
 from replog.node.read_jobs import ReadJobs
-from replog.storage import repair
+from replog.storage import log, repair
 from replog.storage.log import Log
 from replog.storage.recovery import recovery
 from tests.simulator.planted.bug import ONLY_A_SINGLE_VOTER_RECOVERS, PlantedBug, edit
@@ -27,6 +29,12 @@ def ignore_unreadable_entries(patch) -> None:
     """A master that lost its tail does not wait for entries that a secondary cannot read."""
     edit(adoption, "last_id_to_recover", " or may_hold_lost_entries", "")(patch)
     patch.setattr(reasons, "last_id_to_recover", adoption.last_id_to_recover)
+
+
+def keep_the_range_of_a_read_error(patch) -> None:
+    """A node verifies damage again only if its first batch has become valid."""
+    edit(recovery, "reads_differently", "damage.is_read_error", "False")(patch)
+    patch.setattr(log, "reads_differently", recovery.reads_differently)
 
 
 BUGS = (
@@ -61,7 +69,7 @@ BUGS = (
     PlantedBug(
         "dial no peer while damage hides the membership",
         "R13",
-        edit(Raft, "_dial_all", "self._had_membership and self.state.damage", "False"),
+        edit(Raft, "_dial_all", "bool(self.state.damage)", "False"),
         test=f"{SCENARIOS}test_node_whose_only_membership_is_corrupt_finds_its_peers_without_a_master",
     ),
     PlantedBug(
@@ -76,7 +84,7 @@ BUGS = (
     PlantedBug(
         "end a fetch before its last empty batches",
         "R13",
-        edit(ReadJobs, "_fetched_batches", " or after.last_id == job.through", ""),
+        edit(ReadJobs, "_fetched_batches", "after.last_id == job.through", "False"),
         test=f"{SCENARIOS}test_repair_fetches_the_empty_batches_at_the_end_of_a_corrupt_range",
     ),
     PlantedBug(
@@ -106,15 +114,28 @@ BUGS = (
         test=f"{SCENARIOS}test_fixed_master_waits_for_lost_entries_that_a_secondary_cannot_read_yet",
     ),
     PlantedBug(
+        "truncate an unreadable tail without a master",
+        "R13",
+        edit(Handshake, "truncate_damaged_tail", " and not damage[0].is_read_error", ""),
+        test=f"{SCENARIOS}test_nodes_that_start_while_their_last_segment_is_unreadable_discard_nothing",
+    ),
+    PlantedBug(
+        "report only the range that a repair was for",
+        "R13",
+        edit(DiskJobs, "_repair", "_events_after_recovery(others)", "_events_after_recovery(())"),
+        test=f"{SCENARIOS}test_one_repair_clears_every_range_that_has_become_readable",
+    ),
+    PlantedBug(
         "overlook an adopted trim",
         "P7",
         edit(Leader, "record_recovered_trim", "self._pending_membership is None", "False"),
+        not_with_failover=ONLY_A_SINGLE_VOTER_RECOVERS,
         test=f"{SCENARIOS}test_fixed_master_applies_a_trim_that_it_lost_and_adopts_again",
     ),
     PlantedBug(
         "keep the range of a read error that has passed",
         "R13",
-        edit(repair, "reads_differently", " or has_error_passed", ""),
+        keep_the_range_of_a_read_error,
         test=f"{SCENARIOS}test_corruption_behind_a_read_error_is_repaired_once_the_error_passes",
     ),
     PlantedBug(

@@ -405,9 +405,13 @@ class Handshake:
         self.close_link(state.leader_link, detail, out)
 
     def truncate_damaged_tail(self, out: list[Effect]) -> None:
-        """Truncate a corrupt range at the very end of the log, without waiting for a leader."""
+        """Truncate a corrupt range at the very end of the log, without waiting for a leader.
+
+        Safety: not after a read error, which may pass. Nodes that share it would lose all copies.
+        """
         damage = self._state.repair.damage
-        if damage and damage[0].last_id is None and not self._is_truncating:
+        is_corrupt_tail = damage and damage[0].last_id is None and not damage[0].is_read_error
+        if is_corrupt_tail and not self._is_truncating:
             self._truncate(damage[0].before, out)
 
     def _truncate(

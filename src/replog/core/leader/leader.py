@@ -337,7 +337,7 @@ class Leader:
             self.reads.start_leader_check(out)
 
     def record_recovered_trim(self, first_id: EntryId) -> None:
-        """Record a trim in batches that were adopted or repaired. Its own count once durable."""
+        """Record a trim in batches that were adopted or repaired, rather than written here."""
         if self._pending_membership is None:
             retention = self.state.retention
             retention.appended_log_start_id = max(retention.appended_log_start_id, first_id)
@@ -721,6 +721,8 @@ class Leader:
         committed_id, is_elected = state.cap_at_damage(state.committed_id), self.gate is None
         if committed_id == state.applied_id or (is_elected and committed_id < state.applied_id):
             return False
+        if committed_id < state.applied_id:  # This node may step down before the repair.
+            state.withdrawn_id = max(state.withdrawn_id, state.applied_id)
         state.applied_id = committed_id
         if is_elected or not state.damage:
             out.append(StoreCommitId(committed_id))

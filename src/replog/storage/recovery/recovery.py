@@ -9,15 +9,17 @@ Afterwards, every byte up to `RecoveredLog.end` is valid and durable.
 
 from __future__ import annotations
 
+import dataclasses
+import errno
 import re
 from collections.abc import Set as AbstractSet
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
 from replog.core.errors import StorageError
-from replog.core.messages import Damage
+from replog.core.messages import READ_ERROR_REASON, Damage
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
 from replog.storage.files import (
     DataFiles,
@@ -27,7 +29,7 @@ from replog.storage.files import (
     replace_file,
     sync_file,
 )
-from replog.storage.format.batches import BatchBoundary
+from replog.storage.format.batches import BatchBoundary, VerifiedRun
 from replog.storage.format.lines import HEADER_PREFIX, NUMBER_MAX, MalformedLineError
 from replog.storage.format.trailers import (
     HASH_FIELD,
@@ -47,7 +49,7 @@ from replog.storage.node_state import (
 )
 from replog.storage.recovery.scan import read_last_trailer
 from replog.storage.recovery.survey import Gap, LogSurvey, Tail, list_segments, survey_log
-from replog.storage.segments import VERIFY_STEP_BYTES, Segment
+from replog.storage.segments import VERIFY_STEP_BYTES, Segment, read_verified_run
 
 # --- telling a torn write from corruption -------------------------------------------------
 
@@ -233,12 +235,20 @@ def remove_trimmed(disk: DataFiles, last_id: EntryId) -> None:
 
 
 def recover(
-    disk: DataFiles, marks: MarksFile, *, log_id: LogId, suspects: AbstractSet[str] = frozenset()
+    disk: DataFiles,
+    marks: MarksFile,
+    *,
+    log_id: LogId,
+    suspects: AbstractSet[str] = frozenset(),
+    requires_tail: bool = False,
 ) -> RecoveredLog:
     """Recover the log so that it can be served and appended to. A crash may interrupt this safely.
 
     Safety: an invalid batch is kept as damage if it looks complete or lies in the range known to
     have been durable. Truncating it could silently drop acknowledged entries.
+
+    Args:
+        requires_tail: if the end of the log seems lost, change nothing and raise an OSError.
 
     Raises:
         OSError, SyncFailedError: a disk operation failed, and nothing may be served.
@@ -251,8 +261,11 @@ def recover(
     surveyed = survey_log(disk, log_id=log_id, mark=marks.durable, suspects=suspects)
     if not surveyed.runs:
         _require_readable_disk(disk, surveyed)
+    surveyed = _confirm_invalid_tail(disk, surveyed, log_id)
     tail = disk.read(surveyed.tail.file_range) if surveyed.tail else b""
     gaps = (*surveyed.gaps, *_tail_damage(disk, surveyed, marks, tail))
+    if requires_tail and gaps and gaps[-1].damage.last_id is None:
+        raise OSError(errno.EIO, gaps[-1].damage.reason)
     truncations: tuple[TruncationReport, ...] = ()
     if not gaps and surveyed.tail is not None:
         is_torn = not was_complete_batch(tail, after=surveyed.end.head)
@@ -281,6 +294,47 @@ def _require_readable_disk(disk: DataFiles, surveyed: LogSurvey) -> None:
             file.read_at(0, 1)
 
 
+def reads_differently(disk: DataFiles, damage: Damage, *, log_id: LogId | None) -> bool:
+    """Return whether the first batch of a damaged range no longer fails as it did."""
+    with suppress(OSError):
+        start = BatchBoundary(damage.offset, damage.before, b"")
+        run = _verify_from(disk, damage.segment, start, log_id)
+        # A read error may have hidden corruption, whose range may be smaller and easier to repair.
+        return bool(run.batches) or (damage.is_read_error and not _is_unreadable(run))
+    return False
+
+
+def _verify_from(
+    disk: DataFiles, name: str, start: BatchBoundary, log_id: LogId | None
+) -> VerifiedRun:
+    with closing(disk.open(name)) as file:
+        size = max(file.size(), start.offset)
+        return read_verified_run(file.read_at, start, stop_offset=size, log_id=log_id)
+
+
+def _is_unreadable(run: VerifiedRun) -> bool:
+    return run.fault is not None and run.fault.reason.startswith(READ_ERROR_REASON)
+
+
+def _confirm_invalid_tail(disk: DataFiles, surveyed: LogSurvey, log_id: LogId) -> LogSurvey:
+    """Read an invalid tail again, and blame a read error unless it is readable and still invalid.
+
+    The survey substitutes zeros for unreadable blocks, which then look like corruption.
+    """
+    tail = surveyed.tail
+    if tail is None or not tail.is_contiguous:
+        return surveyed
+    start = replace(surveyed.last_valid_end, offset=tail.offset)
+    run = _verify_from(disk, tail.file.name, start, log_id)
+    if run.batches:
+        raise OSError(errno.EIO, f"{tail.file.name} gave different results when it was read twice")
+    if run.fault is not None and _is_unreadable(run):
+        return dataclasses.replace(
+            surveyed, tail=dataclasses.replace(tail, reason=run.fault.reason)
+        )
+    return surveyed
+
+
 def _last_trailer_committed_id(disk: DataFiles, surveyed: LogSurvey) -> EntryId:
     """Return the commit index in the last valid trailer.
 
@@ -293,11 +347,11 @@ def _last_trailer_committed_id(disk: DataFiles, surveyed: LogSurvey) -> EntryId:
 
 
 def _trailer_at(disk: DataFiles, name: str, stop: int) -> Trailer | None:
-    """Return the trailer that ends at offset `stop`, or None if it cannot be read."""
+    """Return the trailer that ends at offset `stop`, or None if there is none."""
     file = disk.open(name)
     try:
         return read_last_trailer(file, stop)
-    except (MalformedLineError, OSError):
+    except MalformedLineError:
         return None
     finally:
         file.close()

@@ -40,7 +40,7 @@ def test_single_voter_adopts_entries_from_a_follower(
     master, copy = world.nodes["a"], world.nodes["b"]
     world.stop("a", power=False)
     lose_data(master)
-    world.visible_id["a"] = world.counted["a"] = 0
+    world.visible_id["a"] = 0
     if nodes == 3:
         world.start("c")  # after a loss, the leader waits for all followers
     world.start("a")
