@@ -2,6 +2,8 @@
 
 import asyncio
 import threading
+import time
+from unittest.mock import Mock
 
 import httpx2
 import pytest
@@ -14,6 +16,7 @@ from replog.client import (
     KeyReusedError,
     NotSentError,
     Producer,
+    producers,
 )
 from tests.client.fake_cluster import URLS, FakeCluster, lose_response, problem, respond_with
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -112,6 +115,28 @@ def test_an_append_waits_while_the_buffer_is_full(cluster):
         gate.is_open.set()
         appending.join(DEADLINE_S)
     assert cluster.messages == TEXTS
+
+
+@pytest.mark.parametrize(("batch_bytes", "pauses"), [(20, True), (10_000, False)])
+def test_blocked_append_pauses_only_if_the_sender_has_a_full_batch(
+    cluster, monkeypatch, batch_bytes, pauses
+):
+    sleep = Mock()
+    monkeypatch.setattr(producers, "time", Mock(wraps=time, sleep=sleep))
+    gate = Gate(cluster)
+    with (
+        Client(URLS, transport=httpx2.MockTransport(gate)) as client,
+        Producer(client, batch_bytes=batch_bytes, linger=0, buffer_bytes=500) as producer,
+    ):
+        for text in TEXTS[:5]:
+            producer.append(text)
+        # The buffer is full, and the wait ends as if a batch had just been stored.
+        with monkeypatch.context() as patch:
+            patch.setattr(producer, "_wait", lambda _: True)
+            producer.append(TEXTS[5])
+        gate.is_open.set()
+    assert sleep.called == pauses
+    assert cluster.messages == TEXTS[:6]
 
 
 def test_no_batch_is_sent_after_one_fails(cluster):

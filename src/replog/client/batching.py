@@ -7,11 +7,10 @@ only add to the end of one list, which is atomic, and a single sender does every
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from itertools import accumulate
+from itertools import islice
 from math import inf
 
 import msgspec
@@ -61,13 +60,15 @@ class BatchSize:
     entries_max: int
     bytes_max: int
 
-    def count_fitting(self, messages: Sequence[bytes]) -> int:
+    def count_fitting(self, messages: Iterable[bytes]) -> int:
         """Return how many of the first encoded `messages` fit into a batch; at least one."""
-        messages = messages[: self.entries_max]
-        if _body_bytes(messages) <= self.bytes_max:
-            return len(messages)
-        ends = list(accumulate([len(message) + FRAMING_BYTES for message in messages]))
-        return max(1, bisect_right(ends, self.bytes_max))
+        count, bytes_left = 0, self.bytes_max
+        for message in islice(messages, self.entries_max):
+            bytes_left -= len(message) + FRAMING_BYTES
+            if bytes_left < 0:
+                break
+            count += 1
+        return max(1, count)
 
     def reduced(self, error: ClientError, messages: Sequence[bytes]) -> BatchSize | None:
         """Return a size that would split the refused batch, or None if splitting cannot help.
@@ -193,6 +194,11 @@ class BatchQueue:
             raise ClosedError("the producer is closed")
         return self._added_bytes - self._released_bytes < self._buffer_bytes
 
+    @property
+    def fills_batch_bytes(self) -> bool:
+        """Whether more bytes are queued than one batch may have."""
+        return self._body_bytes() > self._size.bytes_max
+
     def add(self, append: QueuedAppend) -> bool:
         """Queue an append, and return whether the sender must be woken."""
         size = len(append.message) + QUEUED_OVERHEAD_BYTES
@@ -279,8 +285,7 @@ class BatchQueue:
         missing_bytes = size.bytes_max - self._body_bytes()
         self._wake_at_count = size.entries_max
         self._wake_at_bytes = self._added_bytes + missing_bytes
-        is_full = len(self._appends) >= size.entries_max
-        is_full = is_full or self._body_bytes() > size.bytes_max
+        is_full = len(self._appends) >= size.entries_max or self.fills_batch_bytes
         if is_full or self._flushes or self.is_closed or self._in_flight is not None:
             return 0.0
         return max(0.0, self._due_at - now)
@@ -298,10 +303,9 @@ class BatchQueue:
         self._wake_at_count = self._wake_at_bytes = inf
         self._is_resending = self._in_flight is not None
         if self._in_flight is None:
-            appends = self._appends[: self._size.entries_max]
+            count = self._size.count_fitting(append.message for append in self._appends)
+            appends = self._appends[:count]
             messages = [append.message for append in appends]
-            count = self._size.count_fitting(messages)
-            del appends[count:], messages[count:]
             body = b'{"message":%b}\n' % b'}\n{"message":'.join(messages)
             message_bytes = len(body) - FRAMING_BYTES * len(messages)
             self._in_flight = ProducerBatch(self._make_key(), appends, body, message_bytes)
