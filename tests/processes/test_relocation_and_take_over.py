@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import shlex
 import shutil
 import signal
 from collections.abc import Iterator
@@ -11,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from replog.testing import free_ports
+from tests.cli.runner import invoke
 from tests.support.joined_cluster import JoinedCluster, JoinedNode
 from tests.support.waiting import wait_until
 
@@ -84,6 +87,16 @@ def test_empty_node_is_added_although_it_is_first_in_the_url_list(cluster: Joine
     assert done.returncode == 0, done.stderr
 
 
+def test_removal_with_config_is_undone_by_the_printed_command(cluster: JoinedCluster) -> None:
+    """The commands have no other credentials, and use the file of the node that leaves."""
+    leaving = cluster.node["b"]
+    removal = invoke("members", "remove", leaving.url, "--config", leaving.config)
+    assert removal.exit_code == 0, removal.output
+    [undo] = re.findall(r"To undo.*: replog (members add .*)", removal.stderr)
+    result = invoke(*shlex.split(undo))
+    assert (result.exit_code, result.stdout.count("voter")) == (0, 3), result.output
+
+
 def test_doctor_gives_the_command_that_adds_a_moved_secondary(cluster: JoinedCluster) -> None:
     url = next(row["url"] for row in members(cluster, "a") if not row["master"])
     [moved] = [node for node in cluster.node.values() if node.url == url]
@@ -99,6 +112,8 @@ def test_doctor_gives_the_command_that_adds_a_moved_secondary(cluster: JoinedClu
         return None
 
     advice = wait_until(only_advice, "doctor finds the move", explain=cluster.explain)
+    on_node = invoke("doctor", "--config", moved.config).stdout
+    assert f"members add {moved.url} --config {moved.config}" in on_node
     done = cluster.run(*advice[advice.index("members add") :].split())
     assert done.returncode == 0, done.stderr
     cluster.wait_healthy()

@@ -148,6 +148,27 @@ def test_add_waits_for_as_long_as_the_new_node_catches_up(node, clock):
     assert (node.run("members", "add", NEW).exit_code, clock.now) == (0, 200)
 
 
+def test_add_waits_while_the_new_node_catches_up_after_a_burst_of_appends(node, clock):
+    first, lags = row(node.url, master=True), [20, 10, *range(2000, 0, -100)]
+    node.responses = [nodes(first, row(NEW, vote=False, lag=lag)) for lag in lags]
+    node.responses.append(nodes(first, row(NEW)))
+    assert (node.run("members", "add", NEW).exit_code, clock.now) == (0, 220)
+
+
+@pytest.mark.parametrize(
+    ("lags", "seconds"),
+    [
+        pytest.param(range(5, 100), 60, id="stuck under load"),
+        pytest.param([0, 3] * 50, 60, id="caught up but not promoted"),
+        pytest.param([n + 5 * (n % 2) for n in range(10, 100)], 600, id="slower than the appends"),
+    ],
+)
+def test_add_ends_although_appends_keep_changing_the_lag(node, clock, lags, seconds):
+    first = row(node.url, master=True)
+    node.responses = [nodes(first, row(NEW, vote=False, lag=lag)) for lag in lags]
+    assert (node.run("members", "add", NEW).exit_code, clock.now) == (1, seconds)
+
+
 def test_wait_for_a_response_is_reported_without_a_terminal(node, monkeypatch):
     notes = []
     monkeypatch.setattr(members, "NOTICE_INTERVAL_S", 0.01)
