@@ -59,6 +59,7 @@ def test_first_node_and_another_wait_for_the_survivor(tmp_path):
         reason = f"waiting for {survivor.url} to respond"
         wait_until(lambda: reason in first.output(), "a logs its wait", explain=cluster.explain)
         assert reason in readiness(cluster, "a").text
+        assert reason in invoke("doctor", "--config", first.config).stdout
         assert [readiness(cluster, name).status_code for name in "ab"] == [503, 503]
         survivor.start()
         follow_doctor(cluster, "c")
@@ -104,6 +105,31 @@ def test_doctor_on_an_empty_first_node_points_to_a_survivor_behind_a_published_p
                 f"doctor advises {advice}",
                 explain=lambda url=asked: invoke("doctor", "--url", url).output,
             )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("lost", [(MASTER,), (MASTER, S1)], ids=["one", "two"])
+def test_fixed_master_without_a_log_waits_for_all_secondaries(tmp_path, lost):
+    with ProcessCluster(tmp_path, master_options=["--bootstrap-quorum", "all"]) as cluster:
+        cluster.start_all()
+        assert invoke("append", "kept", "--url", cluster.url(MASTER)).exit_code == 0
+        for name in cluster.nodes:
+            cluster.kill(name)
+        for name in lost:
+            cluster.empty(name)
+            cluster.start(name)
+            wait_live(cluster, name)
+        refusal = cluster.request(MASTER, "POST", "/logs", '{"message": "second log", "w": 1}')
+        assert (refusal.status_code, cluster.url(S2) in refusal.text) == (503, True)
+        for path in ("/logs", "/readyz"):
+            assert cluster.request(MASTER, "GET", path).status_code == 503
+        assert cluster.url(S2) in cluster.master.output().partition("is waiting for")[2]
+        cluster.start(S2)
+        wait_until(
+            lambda: "replog restore" in invoke("doctor", "--url", cluster.url(MASTER)).stdout,
+            "doctor advises a restore from the survivor",
+            explain=cluster.explain,
+        )
 
 
 def test_compose_without_tls_requires_all_nodes_for_a_new_log():

@@ -101,10 +101,10 @@ def add_voting_health(report: Health, core: Raft) -> Health:
 
 
 def _log_hint(core: Raft) -> tuple[str, ...]:
-    """Tell an empty node's operator where the log is. In a container, only a peer URL may work."""
+    """Say where an empty node's log is or may be. In a container, only a peer URL may work."""
     urls = [remote.peer_url for remote in core.remotes if remote.hello and remote.hello.log_id]
     if core.state.log_id is not None or not urls:
-        return ()
+        return (core.bootstrap_wait_reason,) if core.bootstrap_wait_reason else ()
     return (f"{urls[0]} has the log. If no master appears, run: replog doctor --url {urls[0]}",)
 
 

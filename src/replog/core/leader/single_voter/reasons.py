@@ -15,6 +15,16 @@ ACCEPT_LOSS_FLAGS = "--accept-loss --role master"
 """With failover, a single voter may be configured as a secondary, which rejects the flag alone."""
 
 
+def describe_bootstrap_wait(silent_urls: Sequence[str], quorum: str) -> str:
+    """Return why a first leader has not created the log yet. `quorum` is like "all of the 3"."""
+    return (
+        f"this node has no log, and is waiting for {', '.join(silent_urls)} to respond. It creates "
+        f"a log only once {quorum} nodes have reported that they have none (bootstrap_quorum), "
+        "because a missing node may have the only copy. If a node is permanently lost, start an "
+        "empty one at its address"
+    )
+
+
 def describe_competing_leader(reason: str, *, is_own_node: bool) -> str:
     """Return the error text for a leader that has learned of another leader's epoch."""
     if is_own_node:

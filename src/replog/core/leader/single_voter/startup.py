@@ -13,7 +13,8 @@ The leader therefore goes through the phases of `StartupPhase` before it accepts
 
 1. AWAITING_HELLOS (`_maybe_open_epoch`): dial all followers and wait up to `HELLO_WAIT_MAX` for
    each to send `Hello` or to refuse the connection. If all refuse, the leader continues at once, or
-   after `NEW_LOG_CREATION_DELAY` if it has no log.
+   after `NEW_LOG_CREATION_DELAY` if it has no log. With `bootstrap_requires_all`, a leader without
+   a log waits until every follower has reported that it has none.
 
 2. STORING_EPOCH (`_open_epoch`): store an epoch above every epoch that the leader has stored or
    heard of. Followers store it before they report their logs, so an earlier leader cannot extend a
@@ -108,6 +109,7 @@ from replog.core.leader.progress import LinkState, Peer
 from replog.core.leader.replication import POST_HANDSHAKE_STATES
 from replog.core.leader.single_voter.adoption import Adoption, last_available_id, last_id_to_recover
 from replog.core.leader.single_voter.reasons import (
+    describe_bootstrap_wait,
     describe_competing_leader,
     describe_damaged_log,
     describe_divergence,
@@ -176,12 +178,14 @@ class SingleVoterOptions:
         was_follower: the directory was last used by a follower, so its commit index may be stale.
         accepted_loss: see `SingleVoter`.
         requires_quorum: appends are refused while a majority is unreachable.
+        bootstrap_requires_all: a log is created only once every follower has responded.
     """
 
     is_fixed: bool = False
     was_follower: bool = False
     accepted_loss: Position | None = None
     requires_quorum: bool = False
+    bootstrap_requires_all: bool = False
 
 
 class SingleVoter:
@@ -205,6 +209,7 @@ class SingleVoter:
     phase = StartupPhase.AWAITING_HELLOS
     claimed_epoch = NO_EPOCH
     incomplete_reason = superseded_reason = foreign_log_reason = ""
+    _bootstrap_wait_reason = ""
     has_served = False
     _is_competing_leader_same_node = _is_truncating = False
     _foreign_log_peer: PeerIndex | None = None
@@ -227,6 +232,7 @@ class SingleVoter:
         self.candidate_id, self.accepted_loss = candidate_id, options.accepted_loss
         self._new_log_id, self._started_without_log = new_log_id, state.log_id is None
         self._takes_over, self._accepts_loss = takes_over, accepts_loss
+        self._bootstrap_requires_all = options.bootstrap_requires_all
         leader.lead_alone(self, requires_quorum=options.requires_quorum)
         state.can_commit_alone = not options.was_follower
         has_other_owner = owner is not None and node_id_from_owner(owner) != state.node_id
@@ -277,6 +283,8 @@ class SingleVoter:
             out.append(LogMessage(LogLevel.ERROR, f"read-only: {deposed.detail}"))
 
     def incomplete_refusal(self) -> Refused | None:
+        if self._bootstrap_wait_reason:
+            return Refused(RefusalReason.NO_QUORUM, self._bootstrap_wait_reason)
         detail, repair = self.incomplete_reason, self.state.repair
         if repair.damage:
             detail = describe_damaged_log(repair.damage[0], self.replicas.peers)
@@ -530,9 +538,21 @@ class SingleVoter:
         if self.state.now - self._started_at < wait:
             return
         if self.state.log_id is None:
+            self._update_bootstrap_wait(out)
+            if self._bootstrap_wait_reason:
+                return
             self.state.log_id = self._new_log_id
             out.append(StoreLogId(self._new_log_id))
         self._open_epoch(out)
+
+    def _update_bootstrap_wait(self, out: list[Effect]) -> None:
+        """Record which followers must still respond before the log is created, and log a change."""
+        peers = self.replicas.peers if self._bootstrap_requires_all else []
+        silent = [peer.url for peer in peers if self.peer_epochs.get(peer.index) is None]
+        reason = describe_bootstrap_wait(silent, f"all of the {1 + len(peers)}") if silent else ""
+        if reason and reason != self._bootstrap_wait_reason:
+            out.append(LogMessage(LogLevel.WARNING, reason))
+        self._bootstrap_wait_reason = reason
 
     def _open_epoch(self, out: list[Effect]) -> None:
         self.phase = StartupPhase.STORING_EPOCH
