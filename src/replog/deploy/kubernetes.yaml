@@ -6,7 +6,7 @@ metadata:
   name: replog
   labels: {app: replog}
 spec:
-  replicas: 3
+  replicas: 3 # and REPLICAS below
   serviceName: replog-nodes
   podManagementPolicy: Parallel # a log begins with all its nodes, and goes on with a majority
   selector:
@@ -38,6 +38,7 @@ spec:
           image: replog
           imagePullPolicy: IfNotPresent
           # A pod joins if its volume is new. Its DNS name can take a while to appear.
+          # The first pod lists all the others, so that it asks each for the log before it creates one.
           # The file `take-over` makes one start continue from this volume alone.
           command:
             - sh
@@ -49,6 +50,14 @@ spec:
                 case $POD in *-[012]) new= ;; *) new=--new ;; esac
                 replog join "$name" $new --dir /data </etc/replog/cluster.secret
               fi
+              if [ "${POD##*-}" = 0 ] && [ "$REPLICAS" -ge 3 ]; then
+                url=https://${POD%-*}-%g.replog-nodes.$NAMESPACE:8000
+                line="secondaries = [$(seq -s ', ' -f "\"$url\"" 1 $((REPLICAS - 1)))]"
+                if ! grep -qxF "$line" /data/node.toml; then
+                  sed -i "s|^secondaries = .*https.*|$line|" /data/node.toml
+                  sync /data/node.toml
+                fi
+              fi
               if rm /data/take-over 2>/dev/null; then export REPLOG_ROLE=master REPLOG_TAKE_OVER=true; fi
               exec replog serve --config /data/node.toml
           env:
@@ -58,6 +67,8 @@ spec:
             - name: NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
+            - name: REPLICAS
+              value: "3"
             - name: REPLOG_HOST # node.toml has the address
               value: ""
             - name: REPLOG_TLS_NAMES # the names of the clients' Service
