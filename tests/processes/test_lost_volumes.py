@@ -58,8 +58,11 @@ def test_first_node_and_another_wait_for_the_survivor(tmp_path):
         replace_volumes(cluster, "ab")
         reason = f"waiting for {survivor.url} to respond"
         wait_until(lambda: reason in first.output(), "a logs its wait", explain=cluster.explain)
-        assert reason in readiness(cluster, "a").text
-        assert reason in invoke("doctor", "--config", first.config).stdout
+        wait_until(lambda: reason in readiness(cluster, "a").text, "/readyz names the survivor")
+        wait_until(
+            lambda: reason in invoke("doctor", "--config", first.config).stdout,
+            "doctor names the survivor",
+        )
         assert [readiness(cluster, name).status_code for name in "ab"] == [503, 503]
         survivor.start()
         follow_doctor(cluster, "c")
