@@ -9,7 +9,6 @@ Afterwards, every byte up to `RecoveredLog.end` is valid and durable.
 
 from __future__ import annotations
 
-import dataclasses
 import errno
 import re
 from collections.abc import Set as AbstractSet
@@ -24,6 +23,7 @@ from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
 from replog.storage.files import (
     DataFiles,
     File,
+    FileRange,
     TruncationReport,
     is_repair_name,
     replace_file,
@@ -261,18 +261,22 @@ def recover(
     surveyed = survey_log(disk, log_id=log_id, mark=marks.durable, suspects=suspects)
     if not surveyed.runs:
         _require_readable_disk(disk, surveyed)
-    surveyed = _confirm_invalid_tail(disk, surveyed, log_id)
-    tail = disk.read(surveyed.tail.file_range) if surveyed.tail else b""
+    read_error = _read_error_after_valid_data(disk, surveyed, log_id)
+    tail = b""
+    if surveyed.tail is not None:
+        tail = disk.read(surveyed.tail.file_range, skips_bad_blocks=bool(read_error))
     gaps = (*surveyed.gaps, *_tail_damage(disk, surveyed, marks, tail))
-    if requires_tail and gaps and gaps[-1].damage.last_id is None:
-        raise OSError(errno.EIO, gaps[-1].damage.reason)
     truncations: tuple[TruncationReport, ...] = ()
     if not gaps and surveyed.tail is not None:
-        is_torn = not was_complete_batch(tail, after=surveyed.end.head)
+        is_torn = not (read_error or was_complete_batch(tail, after=surveyed.end.head))
         if surveyed.tail.is_contiguous and is_torn:
             truncations = (_truncate_torn_tail(disk, surveyed.tail, surveyed.end),)
         else:
             gaps = (_tail_gap(surveyed, marks, tail, surveyed.tail.reason),)
+    if gaps and (lost := gaps[-1].damage).last_id is None:
+        if requires_tail:
+            raise OSError(errno.EIO, lost.reason)
+        gaps = (*gaps[:-1], Gap(replace(lost, reason=read_error or lost.reason), None))
     segments, end = surveyed.segments, surveyed.end
     if gaps and gaps[0].damage.before != end.head:
         end = segments[-1].start if len(segments) == 1 else segments[-2].stop
@@ -312,27 +316,35 @@ def _verify_from(
         return read_verified_run(file.read_at, start, stop_offset=size, log_id=log_id)
 
 
+def _read_error_after_valid_data(disk: DataFiles, surveyed: LogSurvey, log_id: LogId) -> str:
+    """Read everything after the last valid batch again. Return its first read error, or "".
+
+    The survey substitutes zeros for unreadable blocks, which then look like corruption or a torn
+    write, and would be truncated.
+
+    Raises:
+        OSError: the data is valid after all, so the survey cannot be trusted.
+    """
+    name, offset = surveyed.next_segment_name, surveyed.next_offset
+    files = [file for file in surveyed.files if file.name >= name]
+    for file in files:
+        try:
+            for start in range(offset if file.name == name else 0, file.size, VERIFY_STEP_BYTES):
+                part = FileRange(file.name, start, min(start + VERIFY_STEP_BYTES, file.size))
+                disk.read(part, skips_bad_blocks=False)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            return f"{READ_ERROR_REASON} ({error.strerror})"
+    if files and files[0].name == name and offset < files[0].size:
+        run = _verify_from(disk, name, replace(surveyed.last_valid_end, offset=offset), log_id)
+        if run.batches or _is_unreadable(run):
+            raise OSError(errno.EIO, f"{name} gave different results when it was read again")
+    return ""
+
+
 def _is_unreadable(run: VerifiedRun) -> bool:
     return run.fault is not None and run.fault.reason.startswith(READ_ERROR_REASON)
-
-
-def _confirm_invalid_tail(disk: DataFiles, surveyed: LogSurvey, log_id: LogId) -> LogSurvey:
-    """Read an invalid tail again, and blame a read error unless it is readable and still invalid.
-
-    The survey substitutes zeros for unreadable blocks, which then look like corruption.
-    """
-    tail = surveyed.tail
-    if tail is None or not tail.is_contiguous:
-        return surveyed
-    start = replace(surveyed.last_valid_end, offset=tail.offset)
-    run = _verify_from(disk, tail.file.name, start, log_id)
-    if run.batches:
-        raise OSError(errno.EIO, f"{tail.file.name} gave different results when it was read twice")
-    if run.fault is not None and _is_unreadable(run):
-        return dataclasses.replace(
-            surveyed, tail=dataclasses.replace(tail, reason=run.fault.reason)
-        )
-    return surveyed
 
 
 def _last_trailer_committed_id(disk: DataFiles, surveyed: LogSurvey) -> EntryId:
@@ -342,7 +354,10 @@ def _last_trailer_committed_id(disk: DataFiles, surveyed: LogSurvey) -> EntryId:
     earlier batch.
     """
     run = next((run for run in surveyed.runs if run.stop == surveyed.last_valid_end), None)
-    trailer = run and _trailer_at(disk, run.file.name, run.stop.offset)
+    try:
+        trailer = run and _trailer_at(disk, run.file.name, run.stop.offset)
+    except OSError:  # The search for its start may reach a bad block before the run.
+        return NO_ENTRY
     return trailer.committed_id if trailer else NO_ENTRY
 
 
