@@ -44,6 +44,10 @@ class Membership:
         if self.committed is None or master is self._world.master:
             self.committed = members
 
+    def restart_from(self, node: SimNode) -> None:
+        """Expect a cluster of one after a take-over by a node whose log names no other nodes."""
+        self._founders = [node]
+
     def node_of(self, node_id: NodeId) -> SimNode:
         """Return the node that has this id, or had it before its disk was replaced."""
         return self._world.node(node_id.partition(".")[0])

@@ -74,7 +74,7 @@ def _help_voters(world: World) -> None:
         _restart_as_master(world, survivor, takes_over=True, accepts_loss=False)
     elif len(intact) < quorum and not is_unanimity_possible:
         world.count("operator: lost tails")
-        takes_over = sum(map(_knows_voters, voters)) < quorum or not _knows_voters(survivor)
+        takes_over = world.counts["operator: lost tails"] > 1  # The first attempt elected nobody.
         _restart_as_master(world, survivor, takes_over=takes_over, accepts_loss=True)
 
 
@@ -104,6 +104,8 @@ def _restart_as_master(
 ) -> None:
     """Start a node once with `--role master` and the given flags."""
     role, node.role, world.leases.may_be_lost = node.role, Role.MASTER, True
+    if takes_over and node.core.members is None:
+        world.membership.restart_from(node)
     world.end_process(node, lost_power=False)
     world.restart_with_flags(node, takes_over=takes_over, accepts_loss=accepts_loss)
     node.role, node.takes_over = role, False

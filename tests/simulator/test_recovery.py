@@ -268,18 +268,21 @@ def test_nodes_that_start_while_no_read_succeeds_discard_nothing(has_failover: b
     assert "truncated to quarantine" not in world.counts
 
 
-def test_nodes_that_start_while_their_last_segment_is_unreadable_discard_nothing() -> None:
+@pytest.mark.parametrize("count", [1, 2])
+def test_nodes_that_start_while_their_last_segments_are_unreadable_discard_nothing(count) -> None:
     world = cluster()
     kill_nodes(world, world.nodes)
     fail_all_reads(world, world.nodes)
     for node in world.nodes:
-        *_, (last, _) = node.disk.cached_files(SEGMENTS)
-        node.disk.unreadable_path = f"{SEGMENTS}/{last}"
+        files = node.disk.cached_files(SEGMENTS)[-count:]
+        node.disk.unreadable_paths = tuple(f"{SEGMENTS}/{name}" for name, _ in files)
     start_nodes(world, world.nodes)
     world.run_for(seconds(5.0))
     assert all(node.core.state.damage for node in world.nodes)
-    recover_without_an_operator(world)
     assert "truncated to quarantine" not in world.counts
+    for node in world.nodes:  # Once there is a master, a node may copy its tail from there.
+        world.checker.mark_corrupt(node.name)
+    recover_without_an_operator(world)
 
 
 def test_one_repair_clears_every_range_that_has_become_readable() -> None:
@@ -289,7 +292,7 @@ def test_one_repair_clears_every_range_that_has_become_readable() -> None:
     isolate(world, node)
     fail_all_reads(world, [node])
     for name, _ in reversed(node.disk.cached_files(SEGMENTS)[:2]):
-        node.disk.unreadable_path = f"{SEGMENTS}/{name}"
+        node.disk.unreadable_paths = (f"{SEGMENTS}/{name}",)
         find_damage(world, node)
     wait_until(world, lambda: len(node.core.state.damage) == 2)
     node.disk.read_error = None
@@ -409,6 +412,19 @@ def test_two_empty_volumes_wait_for_the_survivor_and_for_an_operator(survivor: i
     assert [node.core.state.log_id for node in lost] == [None, None]
     check_recovery(world)
     assert world.counts["operator: lost majority"] == 1
+
+
+def test_leader_check_completes_when_a_voter_that_it_awaits_is_removed() -> None:
+    world = cluster(secondaries=3, delays=(0.0, 0.0, 0.0))
+    master, (_, *silent) = world.master, world.secondaries
+    for node in silent:
+        node.suspend()
+    read = world.clients.read(master, is_linearizable=True)
+    world.run_for(seconds(0.1))  # Two of the four voters have confirmed the round.
+    world.membership.remove(silent[0])
+    wait_until(world, lambda: read.answer)
+    assert read.answer.is_fresh_enough
+    recover_without_an_operator(world)
 
 
 def test_take_over_by_a_replacement_removes_the_member_that_it_replaced() -> None:

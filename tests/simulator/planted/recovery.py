@@ -117,13 +117,19 @@ BUGS = (
         "truncate an unreadable tail without a master",
         "R13",
         edit(Handshake, "truncate_damaged_tail", " and not damage[0].is_read_error", ""),
-        test=f"{SCENARIOS}test_nodes_that_start_while_their_last_segment_is_unreadable_discard_nothing",
+        test=f"{SCENARIOS}test_nodes_that_start_while_their_last_segments_are_unreadable_discard_nothing",
     ),
     PlantedBug(
         "report only the range that a repair was for",
         "R13",
         edit(DiskJobs, "_repair", "_events_after_recovery(others)", "_events_after_recovery(())"),
         test=f"{SCENARIOS}test_one_repair_clears_every_range_that_has_become_readable",
+    ),
+    PlantedBug(
+        "count the confirmations of a leader check only when one arrives",
+        "P9",
+        edit(LeaderReads, "maybe_start_leader_check", "self._maybe_finish_leader_check(out)", ""),
+        test=f"{SCENARIOS}test_leader_check_completes_when_a_voter_that_it_awaits_is_removed",
     ),
     PlantedBug(
         "overlook an adopted trim",

@@ -219,14 +219,20 @@ class LeaderReads:
             out.append(Send(peer.link, LeaderCheck(self._leader.epoch, self._round_number)))
 
     def handle_leader_check_ack(self, peer: Peer, ack: LeaderCheckAck, out: list[Effect]) -> None:
-        """Count a confirmation, and complete the round once a majority has confirmed."""
+        """Count a confirmation of the leadership."""
         if peer.node_id is None or self._leader.members is None:
             return
         self._confirmed_rounds[peer.node_id] = ack.round_number
+        self._maybe_finish_leader_check(out)
+
+    def _maybe_finish_leader_check(self, out: list[Effect]) -> None:
+        """Complete the round in flight once a majority of the current voters has confirmed it."""
         check, voters = self._leader_check, self._leader.voters
+        if check is None:
+            return
         count = sum(voter == self._state.node_id for voter in voters)
         count += sum(self._confirmed_rounds.get(voter) == self._round_number for voter in voters)
-        if check is None or count < majority(len(voters)):
+        if count < majority(len(voters)):
             return
         self._leader_check = None
         self.confirmed_at, self.confirmed_round = check.started_at, check.round_number
@@ -254,6 +260,8 @@ class LeaderReads:
 
     def maybe_start_leader_check(self, out: list[Effect]) -> None:
         """Start the periodic round, if it is due."""
+        # A removal can turn the confirmations so far into a majority, and no more may arrive.
+        self._maybe_finish_leader_check(out)
         is_due = self._leader_check is None and self._state.now >= self._next_round_at
         if is_due and self._leader.has_other_voters:
             self.start_leader_check(out)
