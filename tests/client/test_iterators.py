@@ -305,9 +305,33 @@ def test_stream_that_a_trim_has_passed_stays_open_for_a_limited_time(paused, tic
             next(entries)
 
 
+def test_stream_is_released_while_its_poll_waits_behind_others(paused, tick, monkeypatch):
+    monkeypatch.setattr(background.Poller, "add", lambda _, poll: None)
+    cluster, _, entries = paused
+    cluster.messages = messages(2)
+    tick(3)
+    assert cluster.open_streams == 0
+    assert next(entries).id == 2
+
+
+def test_poll_waits_only_briefly_for_each_node_and_tries_it_once(paused, tick):
+    cluster, _, _ = paused
+    cluster.always = dict.fromkeys(URLS, refuse)
+    cluster.requests.clear()
+    tick(3)
+    timeouts_s = [request.extensions["timeout"]["read"] for request in cluster.requests]
+    assert len(timeouts_s) == len(URLS)
+    assert max(timeouts_s) <= 2
+
+
+@pytest.mark.parametrize("backlog_bytes_max", [1, 1000], ids=["full backlog", "free backlog"])
 @pytest.mark.parametrize("closed", ["iterator", "client"])
-def test_polling_ends_with_its_iterator_or_client(paused, tick, closed):
+def test_polling_ends_with_its_iterator_or_client(
+    paused, tick, monkeypatch, closed, backlog_bytes_max
+):
+    monkeypatch.setattr(pagination, "BACKLOG_BYTES_MAX", backlog_bytes_max)
     cluster, client, entries = paused
+    cluster.messages = messages(2)
     assert tick(4)
     (client if closed == "client" else entries).close()
     request_count = len(cluster.requests)

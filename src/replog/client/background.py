@@ -64,7 +64,7 @@ def call_later(
 
 
 class Poller:
-    """Repeats functions until they return False.
+    """Repeats functions until they return False, or until `stop` is called.
 
     They take turns, so that any number of them need only one thread and one connection.
     """
@@ -74,20 +74,25 @@ class Poller:
         self._polls: deque[Callable[[], Awaitable[bool]]] = deque()
         self._scheduled = threading.Lock()
         """Held from the scheduling of a round until its end."""
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Start no further poll, including those that are added later."""
+        self._is_stopped = True
 
     def add(self, poll: Callable[[], Awaitable[bool]]) -> None:
         self._polls.append(poll)
         self._schedule_round(0.0)
 
     def _schedule_round(self, delay_s: float) -> None:
-        if self._polls and self._scheduled.acquire(blocking=False):
+        if self._polls and not self._is_stopped and self._scheduled.acquire(blocking=False):
             call_later(self._loop, delay_s, self._run_round)
 
     async def _run_round(self) -> None:
         try:
             for _ in range(len(self._polls)):
                 poll = self._polls.popleft()
-                if await poll():
+                if not self._is_stopped and await poll():
                     self._polls.append(poll)
         finally:
             self._scheduled.release()
