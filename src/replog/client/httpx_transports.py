@@ -6,6 +6,7 @@ import socket
 import ssl
 import threading
 from collections.abc import AsyncIterator, Iterator, Mapping
+from types import FunctionType
 from weakref import WeakSet
 
 import httpcore2
@@ -21,20 +22,22 @@ from replog.client.http_pools import (
 )
 from replog.client.sockets import SOCKET_OPTIONS, interrupt_socket
 
-_HANDLE = httpx2.HTTPTransport.handle_request
-_HANDLE_ASYNC = httpx2.AsyncHTTPTransport.handle_async_request
-_WAS_PATCHED_AT_IMPORT = hasattr(_HANDLE, "__wrapped__") or hasattr(_HANDLE_ASYNC, "__wrapped__")
-
 
 def is_httpx_patched() -> bool:
     """Return whether a tool such as VCR.py intercepts the requests of httpx2's transports.
 
     Otherwise the clients bypass those transports, which would add 40% to the cost of an append.
     """
-    return (
-        _WAS_PATCHED_AT_IMPORT
-        or httpx2.HTTPTransport.handle_request is not _HANDLE
-        or httpx2.AsyncHTTPTransport.handle_async_request is not _HANDLE_ASYNC
+    return not (
+        _is_defined_by_httpx(httpx2.HTTPTransport.handle_request)
+        and _is_defined_by_httpx(httpx2.AsyncHTTPTransport.handle_async_request)
+    )
+
+
+def _is_defined_by_httpx(method: object) -> bool:
+    # A proxy can deceive `isinstance`, and `functools.wraps` copies `__module__`, but not globals.
+    return type(method) is FunctionType and method.__globals__.get("__name__", "").startswith(
+        "httpx2."
     )
 
 
