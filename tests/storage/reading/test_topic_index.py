@@ -8,6 +8,7 @@ import tracemalloc
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -509,6 +510,39 @@ def test_missing_or_corrupt_index_file_is_rebuilt(topical, harm):
             continue
         break
     topical.check()
+
+
+def test_topics_are_detected_after_a_failed_attempt(topical, monkeypatch):
+    topical.put("a")
+    topical.reopen()
+    with monkeypatch.context() as failing:
+        failing.setattr(module, "first_id_with_topic", Mock(side_effect=OSError))
+        with pytest.raises(OSError):  # noqa: PT011
+            topical.log.topics.detect_topics()
+
+    assert topical.log.topics.detect_topics()
+
+
+@pytest.mark.parametrize("harm", ["UPDATE topics SET count = 1", "DELETE FROM topics"])
+def test_largest_topic_is_not_omitted_if_it_grows_after_its_row_became_corrupt(
+    topical, monkeypatch, harm
+):
+    monkeypatch.setattr(topic_table, "RANGE_ROWS", 2)
+    index = topical.log.topics
+
+    def put_and_find_largest(*topics):
+        topical.put(*topics)
+        topical.catch_up()
+        topical.catch_up()  # Writes the sealed piece to the file.
+        return index.largest_topics("", topical.log.head.last_id, count=1)[0].topic
+
+    assert put_and_find_largest(*"a" * 60, *"bcd", *"z" * 50) == "a"
+    with index._database as database:
+        database.execute(f"{harm} WHERE name = 'z'")
+
+    with pytest.raises(IndexDamagedError):
+        put_and_find_largest(*"z" * 40)
+    assert put_and_find_largest("b") == "z"
 
 
 def every_query(topical):

@@ -296,8 +296,8 @@ class TopicIndex:
         """Enable the index if the log has topics, and return whether it is enabled."""
         segments = self._segment_set.segments
         if not self.is_enabled and segments and segments[-1].first_id != self._checked_segment_id:
-            self._checked_segment_id = segments[-1].first_id
             self.is_enabled = first_id_with_topic(self._segment_set) > NO_ENTRY
+            self._checked_segment_id = segments[-1].first_id
         return self.is_enabled
 
     def advance(self, last_id: EntryId) -> bool:

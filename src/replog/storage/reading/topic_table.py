@@ -6,7 +6,9 @@ and the sum of the row checksums of each range is kept in memory. Every query re
 which also proves that no topic is left out. Only the total is stored in the file.
 
 A write subtracts the old row as the file has it. If that row is corrupt or missing, the sum stays
-wrong, so a write never hides corruption.
+wrong, so a write never hides corruption. The new count is then wrong too, and `by_count` might skip
+the range because of it. So a write checks the old row against a fingerprint in memory, and has the
+range verified if they differ.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import chain, islice
 from operator import attrgetter, neg
+from struct import pack
 from typing import Final
 from zlib import crc32
 
@@ -27,7 +30,7 @@ from replog.core.types import EntryId
 
 RANGE_ROWS: Final = 32
 """Rows per range, which is split once it has twice as many. The ranges of a million topics take
-about 5 MB."""
+about 14 MB."""
 
 ROWS_PER_SCAN: Final = 32 * RANGE_ROWS
 
@@ -61,6 +64,8 @@ class _NameRange(msgspec.Struct, gc=False):
     rows: int = 0
     count_max: int = 0
     last_id_max: int = 0
+    fingerprints: bytes = b""
+    """The `_fingerprint` of each row. Some may be missing while the range waits for a split."""
 
 
 _start_of = attrgetter("start")
@@ -78,7 +83,7 @@ class TopicTable:
         self._ranges = [_NameRange("", checksum)]
         """Invariant: the starts ascend, and the first one is ""."""
         self._grown_starts = set[str]()
-        """The starts of the ranges that must be split before they are read."""
+        """The starts of the ranges that must be verified and split before they are read."""
         self._split("")
 
     @property
@@ -135,6 +140,7 @@ class TopicTable:
             rows[row.name] = row
             name_range = self._ranges[self._index_of(row.name)]
             name_range.checksum -= crc32(line)
+            name_range.fingerprints = name_range.fingerprints.replace(_fingerprint(line), b"", 1)
             name_range.rows -= 1
         if rows:
             self._database.execute(f"DELETE FROM topics WHERE {condition}", names)  # noqa: S608
@@ -144,12 +150,18 @@ class TopicTable:
         """Insert rows for topics that have none."""
         for row in rows:
             name_range = self._ranges[self._index_of(row.name)]
-            name_range.checksum += crc32(_encode_line(row))
+            name_range.checksum += crc32(line := _encode_line(row))
             name_range.count_max = max(name_range.count_max, row.count)
             name_range.last_id_max = max(name_range.last_id_max, row.last_id)
             name_range.rows += 1
-            if name_range.rows >= 2 * RANGE_ROWS:
+            if (
+                name_range.rows >= 2 * RANGE_ROWS
+                # If `take` left the name's fingerprint, the old row was corrupt or missing.
+                or (fingerprint := _fingerprint(line))[:4] in name_range.fingerprints
+            ):
                 self._grown_starts.add(name_range.start)
+            else:
+                name_range.fingerprints += fingerprint
         insert_rows(self._database, "topics", [*map(msgspec.structs.astuple, rows)])
 
     def split_grown_ranges(self) -> bool:
@@ -232,7 +244,13 @@ def insert_rows(database: sqlite3.Connection, table: str, rows: Sequence[Sequenc
 def _summarize(lines: list[bytes]) -> _NameRange:
     start = _decode_line(lines[0]).name
     count_max, last_id_max = max(_column(lines, _COUNT)), max(_column(lines, _LAST_ID))
-    return _NameRange(start, sum(map(crc32, lines)), len(lines), count_max, last_id_max)
+    checksum, fingerprints = sum(map(crc32, lines)), b"".join(map(_fingerprint, lines))
+    return _NameRange(start, checksum, len(lines), count_max, last_id_max, fingerprints)
+
+
+def _fingerprint(line: bytes) -> bytes:
+    """Return four bytes that identify the topic, followed by four that identify its whole row."""
+    return pack("II", crc32(line.partition(b" ")[0]), crc32(line))
 
 
 def _column(lines: Iterable[bytes], position: int) -> list[int]:
