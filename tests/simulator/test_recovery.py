@@ -6,10 +6,12 @@
 from __future__ import annotations
 
 import errno
+from dataclasses import replace
 
 import pytest
 
 from replog.core.effects import Stored
+from replog.core.errors import DamagedLogError
 from replog.core.leader.progress import LinkState
 from replog.core.raft import RaftRole
 from replog.node.status import Role
@@ -18,6 +20,8 @@ from tests.simulator.actions import trim
 from tests.simulator.clock import seconds
 from tests.simulator.history import check_recovery
 from tests.simulator.invariants import SEGMENTS
+from tests.simulator.profile import quiet_profile
+from tests.simulator.rng import FastRandom
 from tests.simulator.scenarios import (
     append,
     cluster,
@@ -32,6 +36,7 @@ from tests.simulator.scenarios import (
     transfer_leadership,
     wait_until,
 )
+from tests.simulator.world import World
 
 
 def recover_without_an_operator(world) -> None:
@@ -100,6 +105,39 @@ def test_node_whose_only_membership_is_corrupt_finds_its_peers_without_a_master(
     wait_until(world, lambda: world.is_serving)
     start_nodes(world, [lost])
     recover_without_an_operator(world)
+
+
+def test_first_master_enables_failover_only_with_an_intact_log() -> None:
+    world = World(
+        FastRandom(0), replace(quiet_profile(has_failover=True), waits_for_all_founders=False)
+    )
+    master, (early, late) = world.master, world.secondaries
+    start_nodes(world, [master, early])
+    wait_until(world, lambda: world.is_serving)
+    assert isinstance(append(world, 2), Stored)
+    start_nodes(world, [late])
+    wait_until(world, lambda: late.core.state.visible_id)
+    fail_all_reads(world, [master])
+    find_damage(world, master)
+    world.run_for(seconds(2.0))
+    assert master.is_leading
+    assert not master.core.leader.has_other_voters
+    recover_without_an_operator(world)
+
+
+def test_repair_reports_the_damage_that_the_core_has_not_heard_of_yet() -> None:
+    world = cluster()
+    node = world.secondaries[0]
+    world.repair_time = lambda: seconds(1.0)
+    corrupt_entry(world, node, 10)
+    find_damage(world, node)
+    wait_until(world, lambda: node.core.state.repair.is_storing_repair)
+    node.reader.report_damage = lambda: None
+    corrupt_entry(world, node, 2)
+    with pytest.raises(DamagedLogError):
+        node.directory.log.reader(1, 3).next_chunk()
+    wait_until(world, lambda: not node.core.state.repair.is_storing_repair)
+    assert node.core.state.visible_id == 1
 
 
 def test_repair_fetches_the_empty_batches_at_the_end_of_a_corrupt_range() -> None:

@@ -132,6 +132,18 @@ BUGS = (
         test=f"{SCENARIOS}test_leader_check_completes_when_a_voter_that_it_awaits_is_removed",
     ),
     PlantedBug(
+        "enable failover on a damaged master",
+        "R13",
+        edit(Leader, "_maybe_change_membership", " and not self.state.damage", ""),
+        test=f"{SCENARIOS}test_first_master_enables_failover_only_with_an_intact_log",
+    ),
+    PlantedBug(
+        "report a repair before the remaining damage",
+        "R13",
+        edit(DiskJobs, "_repair", "*remaining, ", ""),
+        test=f"{SCENARIOS}test_repair_reports_the_damage_that_the_core_has_not_heard_of_yet",
+    ),
+    PlantedBug(
         "overlook an adopted trim",
         "P7",
         edit(Leader, "record_recovered_trim", "self._pending_membership is None", "False"),

@@ -360,7 +360,8 @@ class Leader:
         self._append_empty_batch(members, out)
 
     def _maybe_change_membership(self, out: list[Effect]) -> None:
-        is_due = self.changes.start_check() and self.can_change_membership
+        # A single voter keeps leading with damage, but an elected leader must have an intact log.
+        is_due = self.changes.start_check() and self.can_change_membership and not self.state.damage
         if is_due and (members := self.changes.next_membership(out)) is not None:
             self.append_membership(members, out)
 
