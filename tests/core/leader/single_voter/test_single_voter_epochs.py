@@ -292,6 +292,20 @@ def test_wiped_leader_refuses_appends_if_another_log_exists(is_late: bool) -> No
     assert "replog restore" in outcome.detail
 
 
+@pytest.mark.parametrize("emptied", [1, 2])
+def test_wiped_leader_remembers_every_follower_that_holds_another_log(emptied: int) -> None:
+    world = SteppedWorld(2)
+    for number in (1, 2):
+        world.hold(number, LOG)
+        world.nodes[number].disk.log_id = LogId("older")
+    world.begin()
+    world.run(200)
+    voter, link = world.master.single_voter, LinkId(999)
+    voter.handle_hello(link, emptied - 1, Hello(1, NodeId("new"), None, Epoch(0), None, 0.0), [])
+    assert voter.foreign_log_reason.startswith(world.nodes[3 - emptied].name)
+    assert voter.state.log_id is None
+
+
 def test_shared_log_continues_despite_a_follower_with_a_foreign_log() -> None:
     world = SteppedWorld(2)
     world.hold(0, LOG)

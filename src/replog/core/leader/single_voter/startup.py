@@ -201,18 +201,16 @@ class SingleVoter:
             them must report before the leader serves.
         incomplete_reason: why the log may lack entries; empty if it is complete.
         superseded_reason: describes the competing leader's epoch; empty if there is none.
-        foreign_log_reason: describes a different log found on a peer; empty if there is none.
         accepted_loss: the epoch and last id at which a loss was last resolved. Commit indexes from
             earlier epochs are ignored.
     """
 
     phase = StartupPhase.AWAITING_HELLOS
     claimed_epoch = NO_EPOCH
-    incomplete_reason = superseded_reason = foreign_log_reason = ""
+    incomplete_reason = superseded_reason = ""
     _bootstrap_wait_reason = ""
     has_served = False
     _is_competing_leader_same_node = _is_truncating = False
-    _foreign_log_peer: PeerIndex | None = None
 
     def __init__(
         self,
@@ -233,6 +231,8 @@ class SingleVoter:
         self._new_log_id, self._started_without_log = new_log_id, state.log_id is None
         self._takes_over, self._accepts_loss = takes_over, accepts_loss
         self._bootstrap_requires_all = options.bootstrap_requires_all
+        self._foreign_logs: dict[PeerIndex, str] = {}
+        """Describes the log of each peer that last reported one with a different id."""
         leader.lead_alone(self, requires_quorum=options.requires_quorum)
         state.can_commit_alone = not options.was_follower
         has_other_owner = owner is not None and node_id_from_owner(owner) != state.node_id
@@ -393,10 +393,7 @@ class SingleVoter:
         if hello.log_id is not None and hello.log_id != self.state.log_id:
             self._handle_foreign_log(peer, f"{peer.url} holds a log already ({hello.log_id})", out)
         else:
-            if self._foreign_log_peer == index:
-                # This follower no longer holds a log with a different id, so clear the error. If
-                # another follower holds one, its next `Hello` sets the error again.
-                self.foreign_log_reason, self._foreign_log_peer = "", None
+            self._foreign_logs.pop(index, None)
             if hello.epoch_owner:
                 self._handle_peer_epoch(peer, hello.epoch, hello.epoch_owner, out)
             self._record_peer_commit(peer, hello.epoch, hello.committed_id, out)
@@ -505,12 +502,16 @@ class SingleVoter:
 
     def _handle_foreign_log(self, peer: Peer, description: str, out: list[Effect]) -> None:
         """Record that a peer has a different log id. This node may have lost its disk."""
-        if self.foreign_log_reason:
-            return
-        self.foreign_log_reason, self._foreign_log_peer = description, peer.index
-        if self._may_have_lost_log:
+        is_first = not self._foreign_logs
+        self._foreign_logs.setdefault(peer.index, description)
+        if is_first and self._may_have_lost_log:
             self._mark_tail_lost(out)
             self._log_if_deposed(out)
+
+    @property
+    def foreign_log_reason(self) -> str:
+        """The description of a different log that a peer holds; empty if there is none."""
+        return next(iter(self._foreign_logs.values()), "")
 
     @property
     def _may_have_lost_log(self) -> bool:
