@@ -58,7 +58,9 @@ def _help_voters(world: World) -> None:
     voters = [node for node in world.nodes if node.node_id in voter_ids and node.core]
     intact = [node for node in voters if not node.core.state.has_lost_tail]
     quorum = majority(len(voter_ids))
-    is_unanimity_possible = len(voters) == len(voter_ids) and all(map(_knows_voters, voters))
+    is_unanimity_possible = len(voters) == len(voter_ids) and all(
+        _knows_voters(node) and node.core.voters == voter_ids for node in voters
+    )
     listed_urls = {member.peer_url for member in members.nodes} if members else set()
     moved = [node for node in voters if members and node.url not in listed_urls]
     if any(_recency(node) == _recency(survivor) for node in moved if node in intact):

@@ -323,6 +323,21 @@ def test_nodes_that_start_while_their_last_segments_are_unreadable_discard_nothi
     recover_without_an_operator(world)
 
 
+@in_both_modes
+@pytest.mark.parametrize("is_master", [True, False])
+@pytest.mark.parametrize("entry_id", [2, 11, 12])
+def test_bad_block_that_never_passes_is_repaired(entry_id, is_master, has_failover) -> None:
+    world = cluster(has_failover=has_failover, window=1)
+    node = world.master if is_master else world.secondaries[0]
+    kill_nodes(world, [node])
+    batch = next(one for one in world.faults.stored_batches(node) if one.last_id == entry_id)
+    node.disk.add_bad_block(f"{SEGMENTS}/{batch.name}", batch.stop - 1, batch.stop)
+    world.checker.mark_unreadable(node.name, is_intermittent=True)
+    start_nodes(world, [node])
+    find_damage(world, node)
+    recover_without_an_operator(world)
+
+
 def test_one_repair_clears_every_range_that_has_become_readable() -> None:
     world = cluster()
     node = world.secondaries[0]

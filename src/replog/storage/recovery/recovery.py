@@ -267,6 +267,9 @@ def recover(
         tail = disk.read(surveyed.tail.file_range, skips_bad_blocks=bool(read_error))
     gaps = (*surveyed.gaps, *_tail_damage(disk, surveyed, marks, tail))
     truncations: tuple[TruncationReport, ...] = ()
+    if gaps and gaps[-1].damage.last_id is not None and surveyed.tail is not None and read_error:
+        # A repair of the gap must know that it may not be able to copy the tail.
+        gaps = (*gaps, _tail_gap(surveyed, marks, tail, read_error))
     if not gaps and surveyed.tail is not None:
         is_torn = not (read_error or was_complete_batch(tail, after=surveyed.end.head))
         if surveyed.tail.is_contiguous and is_torn:
