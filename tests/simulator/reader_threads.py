@@ -76,8 +76,8 @@ class SimReader:
                     node.deliver(output.sent(len(message.payload)))
                 case Send(link, message):
                     node.send(link, message)
-                case CloseLink(link, reason):
-                    node.close_link(link, reason)
+                case CloseLink(link, reason):  # The core counts the link until it hears of this.
+                    node.world.network.close(node.links[link].end, reason)
                 case _:
                     node.deliver(output)
 

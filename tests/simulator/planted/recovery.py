@@ -51,7 +51,7 @@ BUGS = (
     PlantedBug(
         "never check damage again",
         "R13",
-        edit(Log, "recheck_damage", "or not damage", "or True"),
+        edit(Log, "recheck_damage", "elif damage and", "elif False and"),
         focus="fail reads",
     ),
     PlantedBug(
