@@ -149,7 +149,7 @@ async def test_first_copy_stays_unfinished_after_a_restart(nodes, tmp_path, monk
     [
         ('{"last_id":3,"is_damaged":true}', True),  # An earlier release completed the log.
         ('{"last_id":9,"is_damaged":true}', False),  # The master has given up these entries.
-        ("{", False),  # The file existed, so the log may lack any number of entries.
+        ("{", False),  # The file existed, so any number of entries may be missing.
     ],
 )
 async def test_outdated_record_of_missing_entries_is_dropped(nodes, tmp_path, text, is_complete):

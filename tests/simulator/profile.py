@@ -125,6 +125,7 @@ class Profile:
         latency, write, sync, event, read: The bounds of each operation's duration.
         tick: The bounds of the time between two ticks of a core.
         restart: The bounds of how long a node stays down by default. Only the upper one is used.
+        evicts_cache: Whether the cache of recent batches is often emptied, as under load.
         key_window: The number of recent entries whose keys a master remembers (P6).
         window: The maximum number of bytes that a node reads for one message or `Fetch`.
         drift: How far a node's clock rate may differ from the simulator's, per mille.
@@ -153,6 +154,7 @@ class Profile:
     delays: tuple[float, ...]
     late_bytes_reach_the_core: bool
     encodes_messages: bool
+    evicts_cache: bool
     key_window: int
     window: int
     drift: int
@@ -212,6 +214,7 @@ def draw_profile(
         ),
         late_bytes_reach_the_core=random.random() < 0.5,
         encodes_messages=random.random() < 0.1,
+        evicts_cache=True,
         key_window=random.choice((3, 8, 30, 100_000, 100_000)),
         window=random.choice((1, 1000, 100_000)),
         drift=random.choice((0, 0, 10)),
@@ -239,6 +242,7 @@ def quiet_profile(*, has_failover: bool) -> Profile:
         default_concern="all",
         requires_quorum=False,
         delays=(0.0, 0.0),
+        evicts_cache=False,
         key_window=100_000,
         window=100_000,
         drift=0,

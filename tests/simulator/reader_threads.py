@@ -57,9 +57,9 @@ class SimReader:
             if not node.links[effect.link].end.is_open:
                 return
             is_cached = node.world.random.random() < 0.5  # These short logs never fill the cache.
-            if not is_cached:
+            if not is_cached and node.world.profile.evicts_cache:
                 self._log._recent.clear()
-            elif (recent := self._reads.jobs.read_recent(effect)) is not None:
+            elif is_cached and (recent := self._reads.jobs.read_recent(effect)) is not None:
                 self._finish(lambda: [recent])
                 return
         if self.hangs:

@@ -209,6 +209,19 @@ def test_follower_that_missed_a_trim_deletes_its_damage_in_the_trimmed_segments(
     assert "truncated to quarantine" not in world.counts, "it keeps the rest of its log"
 
 
+@in_both_modes
+def test_follower_with_a_corrupt_first_batch_resyncs_after_missing_a_trim(has_failover) -> None:
+    world = cluster(has_failover=has_failover, entries=2)  # It has only one segment.
+    damaged, other = world.secondaries
+    kill_nodes(world, [damaged])
+    world.faults.corrupt_batch(damaged, world.faults.stored_batches(damaged)[0])
+    for _ in range(3):
+        last_id = append(world, 2, size=world.profile.segment_bytes_max).last_id
+    trim(world, last_id)
+    wait_until(world, lambda: first_id_on(other) == last_id)
+    recover_without_an_operator(world)
+
+
 def test_damaged_follower_that_discards_acknowledged_entries_records_a_lost_tail() -> None:
     """Otherwise it could elect the third node, which lacks a committed entry."""
     world = cluster()

@@ -121,7 +121,9 @@ class Completeness:
         if self._needs_first_commit_index and not self._awaited_tail.last_id:
             state = self._core.state
             self._awaited_tail = MissingTail(state.leader_commit, is_damaged=False)
-            self._needs_confirmation |= state.leader_may_lack_commits and state.leader_commit > 0
+            self._needs_confirmation |= (
+                state.is_leader_commit_provisional and state.leader_commit > 0
+            )
             # Once a node knows that the log is empty, any entry that it lacks later is only lag.
             self._needs_first_commit_index = _lacks_log(self._core)
 

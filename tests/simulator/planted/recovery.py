@@ -144,6 +144,12 @@ BUGS = (
         test=f"{SCENARIOS}test_repair_reports_the_damage_that_the_core_has_not_heard_of_yet",
     ),
     PlantedBug(
+        "try to repair a first batch that was trimmed",
+        "R13",
+        edit(Replicator, "handle_log_report", "if is_beyond_repair and", "if False and"),
+        test=f"{SCENARIOS}test_follower_with_a_corrupt_first_batch_resyncs_after_missing_a_trim",
+    ),
+    PlantedBug(
         "overlook an adopted trim",
         "P7",
         edit(Leader, "record_recovered_trim", "self._pending_membership is None", "False"),
@@ -191,7 +197,7 @@ BUGS = (
     PlantedBug(
         "trust any commit index during the first copy",
         "P3",
-        edit(Completeness, "record_first_commit_index", "state.leader_may_lack_commits", "False"),
+        edit(Completeness, "record_first_commit_index", "|= state.is_leader", "&= state.is_leader"),
         test=f"{SCENARIOS}test_replacement_is_incomplete_while_its_master_recovers_lost_entries",
     ),
     PlantedBug(

@@ -174,7 +174,7 @@ class Handshake:
         state.leader_link = link
         state.leader_url, state.leader_peer_url = welcome.url, welcome.peer_url
         state.leader_has_failover, state.is_confirmed_voter = welcome.has_failover, False
-        state.leader_may_lack_commits = welcome.may_lack_commits
+        state.is_leader_commit_provisional = welcome.is_commit_provisional
         self._health.record_contact(state.now)
         text = f"following master {welcome.url} in epoch {welcome.epoch}"
         fields: dict[str, str | int] = {"peer": welcome.url, "epoch": welcome.epoch}

@@ -524,7 +524,7 @@ class Leader:
         if peer.link != link:
             self.replicas.handle_link_opened(link, index, out)
         if self.replicas.accept_hello(peer, hello, out):
-            self.replicas.send_welcome(peer, None, out, may_lack_commits=True)
+            self.replicas.send_welcome(peer, None, out, is_commit_provisional=True)
             self.reads.send_leader_check(peer, out)
 
     def handle_message(self, peer: Peer, message: Message, out: list[Effect]) -> None:

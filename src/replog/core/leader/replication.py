@@ -229,7 +229,7 @@ class Replicator:
         accepted_loss: Position | None,
         out: list[Effect],
         *,
-        may_lack_commits: bool,
+        is_commit_provisional: bool,
     ) -> None:
         """Send `Welcome` with this leader's epoch, which must already be durable.
 
@@ -244,7 +244,7 @@ class Replicator:
         self.record_contact(peer, out)
         url = self.own_url if state.members is None else state.url  # Members see if it is shared.
         identity = (state.log_id, state.node_id, self.epoch, url, members, state.incarnation)
-        details = (accepted_loss, state.peer_url, self.has_failover, may_lack_commits)
+        details = (accepted_loss, state.peer_url, self.has_failover, is_commit_provisional)
         out.append(Send(peer.link, Welcome(*identity, *details)))
 
     # --- log matching -------------------------------------------------------------------
@@ -261,7 +261,10 @@ class Replicator:
         peer.state = LinkState.PROBING
         peer.damaged_from = report.damage[0].first_id if report.damage else None
         peer.missing_through_id = report.missing_through_id
-        if report.head in (GENESIS, self._state.durable_head):
+        is_beyond_repair = self._state.retention.is_first_batch_beyond_repair(report)
+        if is_beyond_repair and not self._state.can_recover_from_followers:
+            self._resync_follower(peer, out)
+        elif report.head in (GENESIS, self._state.durable_head):
             self._start_stream(peer, report.head, out)
         else:
             out.append(FindHeads(peer.link, (report.head,)))
@@ -343,16 +346,7 @@ class Replicator:
             self._start_stream(peer, report.head, out)
             return
         if state.retention.must_resync_follower(common_head, report):
-            first_id = state.retention.appended_log_start_id
-            peer.state = LinkState.TRUNCATING
-            text = (
-                f"the log of {peer.url} ends before entry {first_id}, the oldest that this "
-                "master keeps, so that node discards its log and replicates it again"
-            )
-            out += [
-                LogMessage(LogLevel.WARNING, text),
-                Send(peer.link, Truncate(GENESIS, first_id)),
-            ]
+            self._resync_follower(peer, out)
             return
         if common_head == GENESIS and state.repair.missing_range is not None:
             detail = (
@@ -385,6 +379,19 @@ class Replicator:
                 ),
             ),
             Send(peer.link, Truncate(common_head)),
+        ]
+
+    def _resync_follower(self, peer: Peer, out: list[Effect]) -> None:
+        assert peer.link is not None
+        first_id = self._state.retention.appended_log_start_id
+        peer.state = LinkState.TRUNCATING
+        text = (
+            f"the log of {peer.url} ends before entry {first_id}, the oldest that this "
+            "master keeps, so that node discards its log and replicates it again"
+        )
+        out += [
+            LogMessage(LogLevel.WARNING, text),
+            Send(peer.link, Truncate(GENESIS, first_id)),
         ]
 
     def restart_matching_for_longer_logs(self, out: list[Effect]) -> None:

@@ -409,7 +409,7 @@ class SingleVoter:
 
     def _send_welcome(self, peer: Peer, out: list[Effect]) -> None:
         loss = self.accepted_loss
-        self.replicas.send_welcome(peer, loss, out, may_lack_commits=self.needs_all_reports)
+        self.replicas.send_welcome(peer, loss, out, is_commit_provisional=self.needs_all_reports)
 
     def _handle_refusal(self, peer: Peer, refusal: Refusal, out: list[Effect]) -> None:
         """Handle a `Refusal`, in which a peer rejects this leader."""
