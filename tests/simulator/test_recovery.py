@@ -219,6 +219,9 @@ def test_follower_with_a_corrupt_first_batch_resyncs_after_missing_a_trim(has_fa
         last_id = append(world, 2, size=world.profile.segment_bytes_max).last_id
     trim(world, last_id)
     wait_until(world, lambda: first_id_on(other) == last_id)
+    kill_nodes(world, [world.master])  # A fixed master then has no batch in its epoch.
+    start_nodes(world, [world.master, damaged])
+    world.run_for(seconds(3.0))
     recover_without_an_operator(world)
 
 

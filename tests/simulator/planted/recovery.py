@@ -13,6 +13,7 @@ from replog.core.leader.reads import LeaderReads
 from replog.core.leader.replication import Replicator
 from replog.core.leader.single_voter import adoption, reasons
 from replog.core.raft import Raft
+from replog.core.retention import Retention
 from replog.node.completeness import Completeness
 from replog.node.disk_jobs import DiskJobs
 from replog.node.read_jobs import ReadJobs
@@ -146,7 +147,7 @@ BUGS = (
     PlantedBug(
         "try to repair a first batch that was trimmed",
         "R13",
-        edit(Replicator, "handle_log_report", "if is_beyond_repair and", "if False and"),
+        edit(Retention, "is_first_batch_beyond_repair", "< self.first_id", "< 0"),
         test=f"{SCENARIOS}test_follower_with_a_corrupt_first_batch_resyncs_after_missing_a_trim",
     ),
     PlantedBug(

@@ -261,8 +261,7 @@ class Replicator:
         peer.state = LinkState.PROBING
         peer.damaged_from = report.damage[0].first_id if report.damage else None
         peer.missing_through_id = report.missing_through_id
-        is_beyond_repair = self._state.retention.is_first_batch_beyond_repair(report)
-        if is_beyond_repair and not self._state.can_recover_from_followers:
+        if self._state.retention.is_first_batch_beyond_repair(report):
             self._resync_follower(peer, out)
         elif report.head in (GENESIS, self._state.durable_head):
             self._start_stream(peer, report.head, out)
