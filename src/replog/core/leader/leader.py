@@ -637,7 +637,8 @@ class Leader:
         if self._pending_membership is not None:
             self._pending_membership = None
             self._apply_membership(self._previous_members)
-        if event.is_disk_full:
+        # A disk that fails without damage must also make an elected leader hand over.
+        if event.is_disk_full or not (event.is_too_large or self.state.damage):
             refused = self.record_disk_error(event.reason)
         else:
             reason = RefusalReason.TOO_LARGE if event.is_too_large else RefusalReason.DAMAGED

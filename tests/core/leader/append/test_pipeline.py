@@ -245,19 +245,23 @@ def test_failing_condition_is_checked_once_earlier_appends_are_durable() -> None
     assert (refused.reason, refused.last_id) == (RefusalReason.PRECONDITION_FAILED, 2)
 
 
-@pytest.mark.parametrize(
-    ("is_too_large", "reason"), [(True, RefusalReason.TOO_LARGE), (False, RefusalReason.DAMAGED)]
-)
-def test_batch_rejected_by_the_log_is_refused_and_the_next_is_tried_at_once(
-    is_too_large: bool, reason: RefusalReason
-) -> None:
+def test_batch_that_a_failed_read_prevents_counts_as_a_disk_error() -> None:
+    world = serving_world()
+    request = world.append("x", w=1)
+    world.nodes[0].jobs.clear()
+    world.step(0, ev.PersistRefused("the log cannot be read", is_disk_full=False))
+    assert world.outcome(request).reason is RefusalReason.DISK_FULL
+    assert "the log cannot be read" in world.master.leader.disk_error
+
+
+def test_batch_rejected_by_the_log_is_refused_and_the_next_is_tried_at_once() -> None:
     world = serving_world()
     request = world.append("x", w=1)
     assert len(world.nodes[0].jobs) == 1
     world.nodes[0].jobs.clear()
     why = "what the disk says"
-    world.step(0, ev.PersistRefused(why, is_disk_full=False, is_too_large=is_too_large))
-    assert world.outcome(request) == Refused(reason, why)
+    world.step(0, ev.PersistRefused(why, is_disk_full=False, is_too_large=True))
+    assert world.outcome(request) == Refused(RefusalReason.TOO_LARGE, why)
     again = world.append("y", w=1)
     assert world.nodes[0].jobs[0] == do.Persist(
         EntryId(1), (b"y",), world.master.leader.epoch, EntryId(0), ()
