@@ -77,10 +77,14 @@ def test_doctor_finds_the_survivor_although_the_new_nodes_copied_its_log(tmp_pat
         assert cluster.run("append", "kept", "-w", "all").returncode == 0
         replace_volumes(cluster, "bc")
         wait_until(
-            lambda: all("kept" in cluster.request(name, "GET", "/logs").text for name in "bc"),
+            lambda: all(
+                cluster.request(name, "GET", "/health").json().get("last_id") for name in "bc"
+            ),
             "the new nodes have copied the log",
             explain=cluster.explain,
         )
+        # Without a majority, the master cannot confirm that they have all of it.
+        assert cluster.request("b", "GET", "/logs").status_code == 503
         master.end(signal.SIGKILL)
         master.start()
         follow_doctor(cluster, "a")

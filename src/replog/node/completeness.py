@@ -34,8 +34,8 @@ class IncompleteLog:
 class Completeness:
     """Tracks which entries one process lacks, from its start until it stops.
 
-    Call `record_first_commit_index` whenever entries become visible, and `update` periodically and
-    before a link closes.
+    Call `handle_visible` whenever entries become visible, and `update` periodically and before a
+    link closes.
 
     Attributes:
         has_caught_up: since its start, this node has had everything that a master had committed.
@@ -113,7 +113,12 @@ class Completeness:
         self._update_caught_up()
         self._store_missing_tail()
 
-    def record_first_commit_index(self) -> None:
+    def handle_visible(self) -> None:
+        """Update at once until the node has caught up, so that no stale record outlives that."""
+        if not self.has_caught_up:
+            self.update()
+
+    def _record_first_commit_index(self) -> None:
         """Keep the master's commit index, which the core forgets when the link closes.
 
         A later commit index would make the ordinary lag of a new node look like its first copy.
@@ -129,7 +134,7 @@ class Completeness:
 
     def _update_caught_up(self) -> None:
         if not self.has_caught_up:
-            self.record_first_commit_index()
+            self._record_first_commit_index()
             leader, lag = self._core.leader, self._core.follower.reads.lag
             self.has_caught_up = lag is not None if leader is None else leader.is_serving
 

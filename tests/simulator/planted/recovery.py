@@ -198,7 +198,7 @@ BUGS = (
     PlantedBug(
         "trust any commit index during the first copy",
         "P3",
-        edit(Completeness, "record_first_commit_index", "|= state.is_leader", "&= state.is_leader"),
+        edit(Completeness, "_record_first_commit_index", "confirmation |=", "confirmation &="),
         test=f"{SCENARIOS}test_replacement_is_incomplete_while_its_master_recovers_lost_entries",
     ),
     PlantedBug(
