@@ -20,6 +20,8 @@ from tests.simulator.world import Trace, World
 
 RECOVERY_TIMEOUT = seconds(60.0)
 """How long the cluster may take to recover after the last fault (P9)."""
+TIME_PER_LOST_SEGMENT = seconds(5.0)
+"""A node waits this long to retry a fetch from a peer that is still restoring the same segment."""
 RETRY_INTERVAL = seconds(0.5)
 
 
@@ -102,7 +104,7 @@ def _check_safety(world: World) -> None:
 def check_recovery(world: World) -> None:
     """Stop all faults, and check that requests finish and the logs converge (P9)."""
     world.stop_faults()
-    deadline = world.clock.now + RECOVERY_TIMEOUT
+    deadline = world.clock.now + _recovery_timeout(world)
     append: Append | None = None
     while append is None or not isinstance(append.outcome, Stored):
         if append is None or append.request not in world.clients.waiting:
@@ -116,6 +118,10 @@ def check_recovery(world: World) -> None:
     _check_linearizable_reads(world, deadline)
     _check_receipt(world, deadline)
     world.clients.check_no_read_waits()
+
+
+def _recovery_timeout(world: World) -> int:
+    return RECOVERY_TIMEOUT + len(world.faults.lost_segments) * TIME_PER_LOST_SEGMENT
 
 
 def _retry_keyed_appends(world: World) -> None:
@@ -166,7 +172,7 @@ def _needs_retry(world: World, read: Read | None) -> bool:
 
 def _step_before_deadline(world: World, deadline: int, problem: str) -> None:
     if world.clock.now >= deadline:
-        timeout_s = RECOVERY_TIMEOUT / UNITS_PER_SECOND
+        timeout_s = _recovery_timeout(world) / UNITS_PER_SECOND
         raise_violation(
             "P9", f"{timeout_s} s after the last fault, {problem}{describe_nodes(world)}"
         )
