@@ -1,4 +1,4 @@
-"""The lesson resets its cluster before each scene."""
+"""The lesson resets its cluster before each scene, and injects faults into it."""
 
 import asyncio
 import time
@@ -46,3 +46,20 @@ def test_scene_starts_with_a_master_when_a_startup_log_line_arrives_during_the_r
     asyncio.run(cluster.reset())
 
     assert cluster.master == MASTER
+
+
+def test_isolate_returns_only_when_every_node_has_applied_the_partition():
+    blocked = {}
+
+    class SlowProcesses:
+        async def block_peers(self, url, others):
+            for _ in range(PORTS[url] - PORTS[MASTER] + 1):
+                await asyncio.sleep(0)
+            blocked[url] = set(others)
+
+    async def scenario():
+        await ClusterControl(PORTS, SlowProcesses()).isolate(MASTER)
+        return dict(blocked)
+
+    secondaries = set(PORTS) - {MASTER}
+    assert asyncio.run(scenario()) == {MASTER: secondaries} | dict.fromkeys(secondaries, {MASTER})

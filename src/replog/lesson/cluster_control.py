@@ -44,8 +44,11 @@ class ProcessController(Protocol):
     def restart(self, url: str) -> None:
         """Restart a killed node. Do nothing if it is running."""
 
-    def block_peers(self, url: str, others: Iterable[str]) -> None:
-        """Block a node's connections to `others`, and unblock all the rest."""
+    async def block_peers(self, url: str, others: Iterable[str]) -> None:
+        """Block a node's connections to `others`, and unblock all the rest.
+
+        Return when the node has done so, or is not running.
+        """
 
 
 class AppendFields(TypedDict, total=False):
@@ -169,15 +172,23 @@ class ClusterControl:
         for url in urls:
             self._processes.restart(url)
 
-    def isolate(self, *urls: str) -> None:
-        """Partition these nodes from the rest. Without arguments, heal the partition."""
+    async def isolate(self, *urls: str) -> None:
+        """Partition these nodes from the rest. Without arguments, heal the partition.
+
+        Return when every node has applied the change. Otherwise the scene's next append could
+        still cross the partition, and be committed.
+        """
         self._record_action()
         isolated = self.recording.isolated = set(urls)
-        for url in self.ports:
-            self._processes.block_peers(
-                url, set(self.ports) - isolated if url in isolated else isolated
-            )
+        others = set(self.ports) - isolated
         self._record("partitioned" if urls else "healed", next(iter(self.ports)))
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            await asyncio.gather(
+                *(
+                    self._processes.block_peers(url, others if url in isolated else isolated)
+                    for url in self.ports
+                )
+            )
 
     async def delay(self, url: str, seconds: int) -> None:
         """Set the replication delay of a secondary."""
@@ -286,7 +297,7 @@ class ClusterControl:
         for task in self._tasks:
             task.cancel()
         if self.recording.isolated:
-            self.isolate()
+            await self.isolate()
         for url, node in self.recording.nodes.items():
             self._processes.restart(url)
             if node.delay_s:

@@ -130,7 +130,7 @@ async def network_partition(narrate: Narrator, cluster: ClusterControl) -> None:
     isolated, others = cluster.master, cluster.secondaries
     old, rest = cluster.name(isolated), _join_names(map(cluster.name, others))
     await narrate(f"A network partition isolates {old}, the master.", "partitioned")
-    cluster.isolate(isolated)
+    await cluster.isolate(isolated)
     cluster.in_background(cluster.append("apple", isolated))
     await narrate(
         f"{old} has not noticed yet. It appends an entry in epoch {cluster.epoch(isolated)}.",
@@ -166,7 +166,7 @@ async def network_partition(narrate: Narrator, cluster: ClusterControl) -> None:
         f"The partition heals. {old} follows {new}, and its uncommitted entry {last_id} is "
         "overwritten."
     )
-    cluster.isolate()
+    await cluster.isolate()
     await cluster.wait_until(lambda: cluster.has_entry(isolated, last_id, "peach"))
     await narrate("The apple was never acknowledged. A committed entry is never overwritten.")
 
@@ -175,11 +175,11 @@ async def election_restriction(narrate: Narrator, cluster: ClusterControl) -> No
     outdated, n = cluster.secondaries[-1], len(cluster.ports)
     others = [url for url in cluster.ports if url != outdated]
     restarted = others[: n // 2]
-    cluster.isolate(outdated)
+    await cluster.isolate(outdated)
     await cluster.append("plum", cluster.master, w=n - 1)
     await cluster.wait_until(lambda: "response" in cluster.recording.frame_times_ms)
     cluster.kill(*others)
-    cluster.isolate()
+    await cluster.isolate()
     cluster.restart(*restarted)
     await cluster.wait_until(
         lambda: cluster.master not in {"", others[-1]} and cluster.recording.votes != {}
@@ -227,7 +227,7 @@ async def quorum_loss(narrate: Narrator, cluster: ClusterControl) -> None:
     else:
         survivors, lost = urls[:half], urls[half:]
         await narrate("A network partition splits the cluster in half.")
-        cluster.isolate(*lost)
+        await cluster.isolate(*lost)
         no_quorum = "Neither side is a quorum"
     await cluster.wait_until(lambda: not cluster.master)
     await narrate(f"{no_quorum}, so there is no master and appends are rejected.")
@@ -243,7 +243,7 @@ async def quorum_loss(narrate: Narrator, cluster: ClusterControl) -> None:
         cluster.restart(lost[0])
     else:
         await narrate("The partition heals. The nodes elect a master, and appends resume.")
-        cluster.isolate()
+        await cluster.isolate()
     await cluster.wait_until(lambda: bool(cluster.master))
     await cluster.append("salad", cluster.master)
 
