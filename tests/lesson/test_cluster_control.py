@@ -62,4 +62,4 @@ def test_isolate_returns_only_when_every_node_has_applied_the_partition():
         return dict(blocked)
 
     secondaries = set(PORTS) - {MASTER}
-    assert asyncio.run(scenario()) == {MASTER: secondaries} | dict.fromkeys(secondaries, {MASTER})
+    assert asyncio.run(scenario()) == {MASTER: secondaries} | {url: {MASTER} for url in secondaries}
