@@ -147,7 +147,7 @@ async def master_with_old_topics(nodes, monkeypatch):
     assert isinstance(await append(master, "cached", expect=0), Stored)
     for topic in ("uncached", *["other"] * 8):
         await append(master, topic)
-    await master.node.topics._wait_until_indexed(EntryId(10))
+    await master.node.topics.wait_until_indexed(EntryId(10))
     return master
 
 

@@ -37,7 +37,7 @@ class Right(StrEnum):
     CONSUME = "consume"
     """Run consumers, set their offsets and delete them. Reading their entries requires `read`."""
     MONITOR = "monitor"
-    """Query the status of nodes. Every token has this role."""
+    """Query the status of nodes. Every token has this role, but see `sees_other_topics`."""
     ADMIN = "admin"
     """Read, append, consume and monitor, and change the cluster."""
     NODE = "node"
@@ -76,6 +76,11 @@ class TokenIdentity:
     def is_topic_restricted(self) -> bool:
         """Whether any of the roles is limited to some topics."""
         return any("" not in prefixes for prefixes in self.rights.values())
+
+    @property
+    def sees_other_topics(self) -> bool:
+        """Whether the token may see metrics, others' consumers, and hashes of the whole log."""
+        return self.allows(Right.MONITOR, None)
 
 
 UNRESTRICTED = TokenIdentity(None, dict.fromkeys(Right, ("",)))
@@ -123,6 +128,7 @@ def parse_tokens(data: bytes, *, path: str) -> Tokens:
             f"{path}: is not valid UTF-8; save it with that encoding"
         ) from error
     identities: dict[bytes, TokenIdentity] = {}
+    roles_by_digest: dict[bytes, list[str]] = {}
     node_token, is_open = None, False
     for number, line in enumerate(text.splitlines(), 1):
         words = line.split()
@@ -141,13 +147,10 @@ def parse_tokens(data: bytes, *, path: str) -> Tokens:
             if _is_hashed(secret)
             else hash_token(secret)
         )
-        existing = identities.get(digest, TokenIdentity(words[0], {}))
-        merged = {
-            right: (*existing.rights.get(right, ()), *rights.get(right, ())) for right in ALL_RIGHTS
-        }
-        identities[digest] = TokenIdentity(
-            existing.name, {role: prefixes for role, prefixes in merged.items() if prefixes}
-        )
+        # A token that is listed twice has its first name, and the roles of both lines.
+        name = identities[digest].name if digest in identities else words[0]
+        roles_by_digest.setdefault(digest, []).append(words[1])
+        identities[digest] = TokenIdentity(name, parse_roles(",".join(roles_by_digest[digest])))
     if not identities and not is_open:
         raise ConfigurationError(
             f"{path}: contains no token; add one with: replog token {path} NAME ROLES"
@@ -194,9 +197,16 @@ def parse_roles(roles: str) -> Rights:
                 "only read, append and consume take a topic prefix; write the prefix without *, "
                 "as in append:order-"
             )
-        for right in _IMPLIED_RIGHTS.get(Right(name), {Right(name), Right.MONITOR}):
-            rights[right] = (*rights.get(right, ()), prefix if right == name else "")
-    return rights
+        for right in _IMPLIED_RIGHTS.get(Right(name), {Right(name)}):
+            rights[right] = (*rights.get(right, ()), prefix)
+    rights.setdefault(Right.MONITOR, _implied_monitor_prefixes(rights))
+    return dict(sorted(rights.items()))
+
+
+def _implied_monitor_prefixes(rights: Rights) -> tuple[str, ...]:
+    """Limit `monitor` like the other roles, unless the token can read the whole log anyway."""
+    limits = [prefix for prefixes in rights.values() if "" not in prefixes for prefix in prefixes]
+    return ("",) if not limits or "" in rights.get(Right.READ, ()) else tuple(limits)
 
 
 def format_roles(rights: Rights) -> str:
@@ -204,12 +214,17 @@ def format_roles(rights: Rights) -> str:
     for right in (Right.NODE, Right.ADMIN):
         if right in rights:
             return right.value
+    others: Rights = {
+        right: prefixes for right, prefixes in rights.items() if right is not Right.MONITOR
+    }
     roles = {
         f"{right}:{prefix}" if prefix else right.value
-        for right, prefixes in rights.items()
+        for right, prefixes in others.items()
         for prefix in prefixes
     }
-    return ",".join(sorted(roles - {Right.MONITOR.value} or roles))
+    if not roles or ("" in rights[Right.MONITOR] and "" not in _implied_monitor_prefixes(others)):
+        roles.add(Right.MONITOR.value)
+    return ",".join(sorted(roles))
 
 
 def validate_new_token(name: str, roles: str) -> Rights:

@@ -25,11 +25,13 @@ class Selection:
 
     Attributes:
         topic: a topic filter, or None for entries of any topic without metadata.
+        hides_other_topics: see `Search`.
     """
 
     topic: str | None = None
     metadata_fields: MetadataFields = TOPIC_FIELD_ONLY
     search: SearchFilter | None = None
+    hides_other_topics: bool = False
 
     @property
     def is_plain(self) -> bool:
@@ -88,7 +90,11 @@ class ReadPlan:
         self._search: Search | None = None
         if selection.search is not None:
             self._search = Search(
-                self._topics, selection.search, selection.topic, always_yields=always_yields
+                self._topics,
+                selection.search,
+                selection.topic,
+                always_yields=always_yields,
+                hides_other_topics=selection.hides_other_topics,
             )
 
     async def find_page(

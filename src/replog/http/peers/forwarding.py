@@ -324,7 +324,8 @@ class Forwarder:
         )
         headers = [header for header in relayed.headers if header[0] in _RESPONSE_HEADERS]
         if relayed.status != 204:  # RFC 9110, section 8.6
-            headers.append((b"content-length", b"%d" % len(relayed.body)))
+            # A node's own responses have it here too, so the order does not reveal a redaction.
+            headers.insert(1, (b"content-length", b"%d" % len(relayed.body)))
         return CompleteResponse(relayed.status, headers, relayed.body)
 
     def _schedule_master_check(self) -> None:

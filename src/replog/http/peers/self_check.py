@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from replog.config import Settings, cluster_wide_settings, differing_settings
-from replog.credentials.tokens import format_roles
+from replog.credentials.tokens import Right, Rights, format_roles
 from replog.http.auth import Access
 from replog.http.peers.peer_client import NoResponseError, PeerClient
 from replog.http.peers.token_exchange import EXCHANGE_INTERVAL_S
@@ -164,8 +164,7 @@ class SelfCheck:
         if self._settings.tokens is None or self._access.is_catching_up:
             return None
         return {
-            hashlib.sha256(digest + format_roles(holder.rights).encode()).hexdigest(): holder.name
-            or ""
+            _fingerprint(digest, holder.rights): holder.name or ""
             for digest, holder in self._access.valid_tokens.identities.items()
         }
 
@@ -292,6 +291,12 @@ class SelfCheck:
                 admin_detail=names,
             )
         ]
+
+
+def _fingerprint(digest: bytes, rights: Rights) -> str:
+    """Hash a token and its roles. An added `monitor` is ignored, because version 1.3.0 does so."""
+    roles = format_roles({**rights, Right.MONITOR: ()})
+    return hashlib.sha256(digest + roles.encode()).hexdigest()
 
 
 def _connection_warning(url: str, reason: str) -> SetupWarning:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from dataclasses import replace
 from urllib.parse import urlencode
 
@@ -21,6 +22,7 @@ from replog.http.api_schema import (
     integer_parameter,
     seconds_parameter,
 )
+from replog.http.auth import HIDDEN_HASH, Access
 from replog.http.bodies.body import discard_body
 from replog.http.limits import Limits
 from replog.http.peers.forwarding import (
@@ -121,6 +123,8 @@ HEAD_ACKS_OPERATION = describe_operation(
     responses=describe_responses({"description": "The entry exists."}, *_PROBLEMS, has_body=False),
 )
 
+_HASH_FIELD = re.compile(rb'("(?:hash|head)":")[0-9a-f]{64}')
+
 
 class AcksRoute:
     """Serves acknowledgement queries, forwarding them to the master if necessary.
@@ -129,7 +133,8 @@ class AcksRoute:
         waiting_max: The maximum number of clients that may wait at once. Others get 503.
     """
 
-    def __init__(self, node: Node, limits: Limits, forwarder: Forwarder) -> None:
+    def __init__(self, node: Node, limits: Limits, forwarder: Forwarder, access: Access) -> None:
+        self._access = access
         self._node = node
         self._forwarder = forwarder
         self.waiting_max = limits.waiting_appends_max
@@ -171,7 +176,12 @@ class AcksRoute:
             timeout_s=wait_s + MASTER_WAIT_TIMEOUT_S,
             is_repeatable=True,
         )
-        await send_response(send, response.status, response.headers, response.body)
+        body = response.body
+        if not self._access.holder(dict(headers)).sees_other_topics:
+            body = _HASH_FIELD.sub(
+                rb"\g<1>" + HIDDEN_HASH.encode(), body
+            )  # The length is the same.
+        await send_response(send, response.status, response.headers, body)
 
     async def _serve_locally(
         self, entry_id: EntryId, concern: WriteConcern | None, key: str | None, wait_s: float
