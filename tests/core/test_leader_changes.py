@@ -8,11 +8,12 @@ import pytest
 
 from replog.core.effects import LogEvent, LogMessage, Stored
 from replog.core.election_causes import ElectionCause
-from replog.core.events import DamageFound, DiskProgressed, LeaderTransferRequested
+from replog.core.events import DiskProgressed, LeaderTransferRequested
 from replog.core.messages import Damage
 from replog.core.raft import Raft
 from replog.core.timeouts import derive_timeouts
 from replog.core.types import GENESIS, TICK_S, ticks
+from tests.core.harness.disk import damage_found
 from tests.core.harness.raft_scenarios import bootstrap
 from tests.core.harness.raft_world import DiskFault, RaftWorld
 
@@ -241,7 +242,7 @@ def damage_log(world: RaftWorld) -> None:
     close = world.close  # it drops the messages in flight, whereas a real link sends them first
     world.close = lambda *link: world.after(2, lambda: close(*link))
     damage = Damage(GENESIS, 0, "segment", 0, "a bit flipped", 0)
-    world.deliver(world.master, DamageFound(damage))
+    world.deliver(world.master, damage_found(damage))
     world.run(0.1)
     world.pause("a")  # it cannot repair a range that is not really damaged
 

@@ -48,9 +48,9 @@ def test_refusal_says_why_a_key_cannot_be_looked_up() -> None:
 
 def test_no_fetch_starts_while_a_repair_is_being_stored_or_without_damage() -> None:
     out: list[Effect] = []
-    LogRepair([]).fetch_now(LinkId(1), Tick(0), out)
-    LogRepair([damage(2, 2)], is_storing_repair=True).fetch_now(LinkId(1), Tick(0), out)
-    LogRepair([damage(2, 2)]).handle_fetch_response(
+    LogRepair().fetch_now(LinkId(1), Tick(0), out)
+    LogRepair((damage(2, 2),), is_storing_repair=True).fetch_now(LinkId(1), Tick(0), out)
+    LogRepair((damage(2, 2),)).handle_fetch_response(
         LinkId(1), FetchEnd(GENESIS, is_found=True), Tick(0), out
     )
     assert out == []

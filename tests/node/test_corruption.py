@@ -9,7 +9,7 @@ import pytest
 
 from replog.core.effects import FindHeads, Stored
 from replog.core.errors import DamagedLogError
-from replog.core.events import DamageFound, HeadsFound, LinkId
+from replog.core.events import DamageChanged, HeadsFound, LinkId
 from replog.core.messages import Batches, Fetch
 from replog.core.types import GENESIS, EntryId, Epoch
 from replog.node.directory import open_directory
@@ -171,7 +171,7 @@ async def test_head_lookup_in_a_damaged_range_reports_the_damage_first(nodes):
     node._executor.perform(FindHeads(LinkId(1), (heads[1],)))
     await until(lambda: len(messages) > 1, "the lookup has finished")
     found, looked_up = messages
-    assert isinstance(found, DamageFound)
+    assert isinstance(found, DamageChanged)
     assert looked_up == HeadsFound(LinkId(1), (heads[1],), (False,))
 
 

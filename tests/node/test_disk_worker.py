@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+from unittest.mock import ANY
 
 import pytest
 
@@ -14,8 +15,6 @@ from replog.core.effects import (
     TruncateLog,
 )
 from replog.core.events import (
-    DamageFound,
-    DamageRepaired,
     DiskSpaceChanged,
     DiskWriteDelayed,
     LogTruncated,
@@ -24,6 +23,7 @@ from replog.core.events import (
     PersistFailed,
     PersistRefused,
     RepairFailed,
+    RepairStored,
     TruncateRefused,
     Written,
 )
@@ -190,7 +190,7 @@ async def test_truncation_waits_for_disk_space(bench):
     assert kinds(bench.events)[:3] == [DiskSpaceChanged, DiskWriteDelayed, DiskWriteDelayed]
     bench.disk.refuses = ()
     await until(
-        lambda: bench.events[-1] == LogTruncated(bench.heads[0]),
+        lambda: bench.events[-1] == LogTruncated(bench.heads[0], ANY),
         "the job succeeds once there is space",
     )
 
@@ -203,7 +203,7 @@ async def test_truncation_to_a_damaged_batch_is_refused_without_stopping_the_nod
     path.write_bytes(data)
     assert log.scrub_next()
     bench.writer.submit(TruncateLog(bench.heads[1]))
-    expected = [*map(DamageFound, log.damage), TruncateRefused()]
+    expected = [log.damage_report, TruncateRefused()]
     await until(lambda: bench.events == expected, "the truncation is refused")
     assert log.head == bench.heads[0]
 
@@ -218,7 +218,9 @@ async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
     )
     bench.disk.fails_read_opens = False
     bench.writer.submit(TruncateLog(bench.heads[0]))
-    await until(lambda: bench.events[-1] == LogTruncated(bench.heads[0]), "the truncation succeeds")
+    await until(
+        lambda: bench.events[-1] == LogTruncated(bench.heads[0], ANY), "the truncation succeeds"
+    )
 
 
 @pytest.mark.parametrize(
@@ -246,7 +248,7 @@ async def test_range_that_verifies_again_counts_as_repaired(bench):
     damage = Damage(before, after.last_id, "1.ndjson", 9, "EIO", after.last_id)
     bench.writer.submit(Repair(damage, ()))
     await until(lambda: bool(bench.events), "the repair has finished")
-    assert bench.events == [DamageRepaired(damage, bench.heads[2])]
+    assert bench.events == [RepairStored(damage)]
 
 
 async def test_repair_fails_when_the_range_is_still_damaged(bench, tmp_path, monkeypatch):
@@ -258,7 +260,7 @@ async def test_repair_fails_when_the_range_is_still_damaged(bench, tmp_path, mon
     [damage] = log.damage
     monkeypatch.setattr(log, "repair", lambda *_: log.head)
     bench.writer.submit(Repair(damage, ()))
-    await until(lambda: kinds(bench.events) == [DamageFound, RepairFailed], "the repair has failed")
+    await until(lambda: kinds(bench.events) == [RepairFailed], "the repair has failed")
 
 
 async def test_accepted_loss_is_persisted_when_a_newer_update_supersedes_it(bench):
@@ -282,7 +284,7 @@ async def test_truncation_waits_until_the_lost_tail_is_recorded(bench):
     assert kinds(bench.events)[:2] == [DiskSpaceChanged, DiskWriteDelayed]
     assert bench.directory.log.head == bench.heads[2]
     bench.disk.refuses = ()
-    await until(lambda: LogTruncated(bench.heads[0]) in bench.events, "the log is truncated")
+    await until(lambda: LogTruncated(bench.heads[0], ANY) in bench.events, "the log is truncated")
     assert bench.directory.state.is_loss_unsettled
 
 
@@ -325,7 +327,7 @@ async def test_membership_change_is_reported_before_its_job_completes(bench):
     assert bench.events[0] == MembersChanged(one)
     bench.events.clear()
     bench.writer.submit(TruncateLog(before))
-    expected = [MembersChanged(None), LogTruncated(before)]
+    expected = [MembersChanged(None), LogTruncated(before, ANY)]
     await until(lambda: bench.events == expected, "both batches are truncated")
 
 
@@ -338,7 +340,9 @@ async def test_truncated_membership_is_forgotten(bench):
     await until(lambda: bench.directory.state.list_number == 2, "both are stored")
     [first, _] = [event.head for event in bench.events if isinstance(event, Persisted)]
     bench.writer.submit(TruncateLog(first))
-    await until(lambda: bench.events[-1] == LogTruncated(first), "the second batch is truncated")
+    await until(
+        lambda: bench.events[-1] == LogTruncated(first, ANY), "the second batch is truncated"
+    )
     assert bench.directory.state.list_number == 1
 
 

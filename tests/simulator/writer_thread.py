@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING
 from replog.core.effects import PersistBatches, Repair
 from replog.core.errors import ReplogError
 from replog.core.events import (
-    DamageRepaired,
     DiskWriteDelayed,
     Event,
     LogTruncated,
     Persisted,
+    RepairStored,
     TruncateRefused,
     Written,
 )
@@ -167,7 +167,7 @@ class SimWriter:
                     world.cut(node)
                 case TruncateRefused():
                     world.count("truncation refused")
-                case DamageRepaired():
+                case RepairStored():
                     world.repaired(node)
                 case DiskWriteDelayed():
                     world.count("change delayed by a full disk")

@@ -11,11 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from replog.core.effects import Effect, LogLevel, LogMessage, Repair, Send
-from replog.core.events import DamageRepaired, LinkId, LogStartChanged, RepairFailed
+from replog.core.events import LinkId
 from replog.core.messages import Batches, Damage, Fetch, FetchEnd
 from replog.core.types import NO_ENTRY, EntryId, Head, Tick, ticks
-
-RepairEvent = LogStartChanged | DamageRepaired | RepairFailed
 
 CORRUPTION_ADVICE = (
     "If no other node has the entries, copy the segment from a backup, which loses nothing: see "
@@ -37,7 +35,8 @@ class LogRepair:
     and grows without them. They are fetched newest first, so that the log never has a gap.
 
     Attributes:
-        damage: the damaged ranges, in order of ids.
+        damage: the storage's latest list of damaged ranges, in log order.
+        damage_version: the `DamageChanged.version` of that list.
         missing_range: the range missing before the log start, if any.
         fetch_link: the link of the last fetch.
         is_fetching: that fetch has not received its `FetchEnd` yet.
@@ -47,7 +46,8 @@ class LogRepair:
             no upper bound. The response shows whether the logs diverge there.
     """
 
-    damage: list[Damage] = field(default_factory=list)
+    damage: tuple[Damage, ...] = ()
+    damage_version: int = 0
     missing_range: Damage | None = None
     fetch_link: LinkId | None = None
     is_fetching: bool = False
@@ -80,31 +80,32 @@ class LogRepair:
             else EntryId(self.missing_range.last_id or NO_ENTRY)
         )
 
-    def add_damage(self, damage: Damage, out: list[Effect]) -> bool:
-        """Record a damaged range. Return False if it was already known."""
-        ranges = merge_damage(self.damage, damage)
-        if ranges is None:
+    def set_damage(self, damage: tuple[Damage, ...], version: int, out: list[Effect]) -> bool:
+        """Adopt the storage's list unless it is outdated, and return whether it differs."""
+        if version < self.damage_version:
             return False
-        self.damage = ranges
-        self._retry_at = Tick(0)
-        out.append(LogMessage(LogLevel.ERROR, describe_damage(damage)))
-        return True
+        before, self.damage, self.damage_version = self.damage, damage, version
+        known = {(other.before, other.last_id) for other in before}
+        for found in damage:
+            if (found.before, found.last_id) not in known:
+                self._retry_at = Tick(0)
+                out.append(LogMessage(LogLevel.ERROR, describe_damage(found)))
+        if not damage:
+            self.last_error = ""
+        return damage != before
 
-    def forget_damage_after(self, head: Head) -> None:
-        """Forget the ranges that a truncation to `head` has removed."""
-        self.damage = [other for other in self.damage if other.before.last_id < head.last_id]
+    def is_repaired_since(self, before: Sequence[Damage]) -> bool:
+        """Return whether the first range of an earlier list is gone, at least in part."""
+        return bool(before) and (not self.damage or self.damage[0].sort_key > before[0].sort_key)
 
-    def _handle_log_start_changed(self, event: LogStartChanged, out: list[Effect]) -> None:
-        """Record the new log start, and log which entries went missing or came back."""
-        before, self.missing_range = self.missing_through_id, event.missing_range
-        if event.missing_range is not None and self.missing_through_id > before:
+    def set_missing_range(self, missing: Damage | None, out: list[Effect]) -> None:
+        """Record which entries are missing before the log start, and log any new loss."""
+        before, self.missing_range = self.missing_through_id, missing
+        if missing is not None and self.missing_through_id > before:
             text = (
-                f"entries {event.missing_range.first_id} to {self.missing_through_id} are missing"
+                f"entries {missing.first_id} to {self.missing_through_id} are missing: the node "
+                "continues without them and requests them from the other nodes"
             )
-            text += ": the node continues without them and requests them from the other nodes"
-            out.append(LogMessage(LogLevel.WARNING, text))
-        elif self.missing_through_id < before and event.trimmed_id < before:
-            text = f"entries {self.missing_through_id + 1} to {before} have been restored"
             out.append(LogMessage(LogLevel.WARNING, text))
 
     # --- fetching -----------------------------------------------------------------------
@@ -201,49 +202,13 @@ class LogRepair:
 
     # --- the disk -----------------------------------------------------------------------
 
-    def handle_log_start_event(self, event: RepairEvent, now: Tick, out: list[Effect]) -> bool:
-        """Handle an event about lost old segment files. Return False for any other repair event."""
-        if isinstance(event, LogStartChanged):
-            self._handle_log_start_changed(event, out)
-            return True
-        if not self._is_restoring_log_start or event.damage != self._target_range:
-            return False
-        if isinstance(event, RepairFailed):
-            self._back_off(now, event.reason, out)
-        else:
-            self.is_storing_repair = False
+    def handle_repair_stored(self, now: Tick) -> None:
+        self.is_storing_repair, self.last_error = False, ""
+        if self._is_restoring_log_start:
             self._retry_at = Tick(now + REPAIR_FETCH_PAUSE)
-        return True
-
-    def handle_repaired(self, damage: Damage) -> None:
-        self.is_storing_repair = False
-        self.last_error = ""
-        self.damage = [other for other in self.damage if other.before != damage.before]
 
     def handle_repair_failed(self, now: Tick, reason: str, out: list[Effect]) -> None:
         self._back_off(now, f"repair failed: {reason}; retrying", out)
-
-
-# --- merging and describing damage ------------------------------------------------------------
-
-
-def merge_damage(known: Sequence[Damage], new_damage: Damage) -> list[Damage] | None:
-    """Return the corrupt ranges with `new_damage` added, in order; None if it is not new.
-
-    A range replaces those that it contains, because repairing only one part could not complete the
-    hash chain.
-    """
-    if any(
-        (other.before, other.last_id) == (new_damage.before, new_damage.last_id) for other in known
-    ):
-        return None
-    separate = [other for other in known if not _is_contained_in(other, new_damage)]
-    return sorted((*separate, new_damage), key=lambda other: other.sort_key)
-
-
-def _is_contained_in(inner: Damage, outer: Damage) -> bool:
-    starts_inside = inner.sort_key >= outer.sort_key
-    return starts_inside and (outer.last_id is None or inner.first_id <= outer.last_id)
 
 
 def describe_damage(damage: Damage) -> str:

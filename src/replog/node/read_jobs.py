@@ -26,7 +26,6 @@ from replog.core.effects import (
 from replog.core.errors import DamagedLogError, EntriesTrimmedError, ReplogError
 from replog.core.events import (
     BatchesSent,
-    DamageFound,
     DuplicateKeysChecked,
     Event,
     HeadsFound,
@@ -89,7 +88,7 @@ class ReadJobs:
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        self._reported_damage = log.damage
+        self._reported_damage = log.damage_report
         self._reported_missing: Damage | None = None
 
     def read_recent(self, job: SendBatches) -> BatchesRead | None:
@@ -135,16 +134,19 @@ class ReadJobs:
 
         Call this periodically. A client's read cannot be relied on to report what it found, because
         the client may have disconnected.
+
+        Safety: only a disk job reports that no damage is left. A report from here could overtake
+        that job's other events, and the core would take a truncated log for a repaired one.
         """
         events: list[Event] = []
         missing = self._log.missing_range
         if missing != self._reported_missing:
             self._reported_missing = missing
-            events.append(LogStartChanged(missing, self._log.trimmed_id))
-        damage = self._log.damage
-        if damage is not self._reported_damage:
-            self._reported_damage = damage
-            events += map(DamageFound, damage)
+            events.append(LogStartChanged(missing))
+        report = self._log.damage_report
+        if report.damage and report is not self._reported_damage:
+            self._reported_damage = report
+            events.append(report)
         return events
 
     def _read(self, job: ReadJob) -> Sequence[ReadOutput]:

@@ -29,7 +29,7 @@ from replog.core.messages import (
 )
 from replog.core.text import printable
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId, Tick
-from tests.core.harness.disk import Batch, frame, make_batch
+from tests.core.harness.disk import Batch, damage_found, damage_repaired, frame, make_batch
 from tests.core.harness.lone_follower import (
     LINK,
     LOG,
@@ -125,7 +125,7 @@ def test_committed_entries_hidden_by_damage_are_not_truncated() -> None:
     follower.receive(
         StreamStart(LOG[1].head), frame([LOG[2]]), FetchEnd(LOG[2].head, is_found=True)
     )
-    follower.step(ev.DamageRepaired(damage(3, 3), LOG[3].head), ev.LinkClosed(LINK, "gone"))
+    follower.step(*damage_repaired(damage(3, 3), LOG[3].head), ev.LinkClosed(LINK, "gone"))
     follower.step(ev.LinkOpened(LinkId(2)))
     assert sent(follower.receive(WELCOME, link=LinkId(2))) == [LogReport(LOG[3].head, EntryId(4))]
     effects = follower.receive(Truncate(LOG[2].head), link=LinkId(2))
@@ -326,7 +326,7 @@ def test_a_read_does_not_wait_for_what_turns_out_damaged() -> None:
     follower.stream()
     follower.store(LOG[0], LOG[1], LOG[2], committed=1)
     assert not answers(follower.step(ev.ReadRequested(RequestId(1))))
-    effects = follower.step(ev.DamageFound(damage(2, 2)))
+    effects = follower.step(damage_found(damage(2, 2)))
     assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(1), has_leader=True)]
 
 
@@ -536,7 +536,7 @@ def test_a_stream_that_does_not_fit_the_log_ends_its_link() -> None:
 def test_batches_of_an_ended_stream_are_ignored_without_closing_the_link() -> None:
     """The batches were in flight when the follower found damage and reported again."""
     follower = streaming()
-    assert LogReport in map(type, sent(follower.step(ev.DamageFound(damage(2, 2)))))
+    assert LogReport in map(type, sent(follower.step(damage_found(damage(2, 2)))))
     assert follower.receive(frame(LOG[2:3], committed=EntryId(3))) == []
     assert not persists(follower.step(ev.Ticked(Tick(1))))
     started = follower.receive(StreamStart(LOG[0].head))
@@ -584,15 +584,14 @@ def test_delay_change_is_sent_to_the_connected_leader() -> None:
 
 def test_damage_is_logged_once_and_repaired_in_place_or_as_the_new_tail() -> None:
     follower = streaming(4)
-    found = ev.DamageFound(damage(2, 2))
+    found = damage_found(damage(2, 2))
     assert len(log_lines(follower.step(found))) == 1
     assert log_lines(follower.step(found)) == []
-    repaired = follower.step(ev.DamageRepaired(damage(2, 2), LOG[3].head))
-    assert log_lines(repaired) == ["the log was repaired from entry 2 on"]
+    follower.step(*damage_repaired(damage(2, 2), LOG[3].head))
     assert follower.core.state.durable_head == LOG[3].head
     follower = streaming(2)
-    follower.step(ev.DamageFound(damage(2, None)))
-    follower.step(ev.DamageRepaired(damage(2, None), LOG[3].head))
+    follower.step(damage_found(damage(2, None)))
+    follower.step(*damage_repaired(damage(2, None), LOG[3].head))
     assert follower.core.state.durable_head == LOG[3].head
 
 

@@ -18,7 +18,7 @@ from replog.core.messages import (
     Truncate,
 )
 from replog.core.types import EntryId, Epoch, Tick
-from tests.core.harness.disk import frame
+from tests.core.harness.disk import damage_found, frame
 from tests.core.harness.lone_follower import (
     LINK,
     LOG,
@@ -224,7 +224,7 @@ def test_damaged_node_is_not_caught_up() -> None:
     follower = streaming_follower(2, committed=2)
     follower.receive(leader_heartbeat(2, at=1))
     assert lag_of(follower) is not None
-    follower.step(ev.DamageFound(Damage(LOG[0].head, EntryId(2), "1.ndjson", 9, "rot", EntryId(2))))
+    follower.step(damage_found(Damage(LOG[0].head, EntryId(2), "1.ndjson", 9, "rot", EntryId(2))))
     assert lag_of(follower) is None
 
 
@@ -232,7 +232,7 @@ def test_damaged_leader_gives_no_read_index() -> None:
     world = serving_world()
     world.append("x", "y", w=1)
     world.settle()
-    world.nodes[0].core.step(ev.DamageFound(world.nodes[0].disk.corrupt(1, 2)))
+    world.nodes[0].core.step(damage_found(world.nodes[0].disk.corrupt(1, 2)))
     for read in (ReadRequested(ONE, is_linearizable=True), ReadRequested(TWO, max_lag=Tick(9))):
         (answer,) = read_responses(world.master.step(read))
         assert (answer.is_fresh_enough, answer.lag) == (False, None)
@@ -385,7 +385,7 @@ BAD = Damage(LOG[1].head, EntryId(3), "1.ndjson", 9, "rot", EntryId(3))
         (ev.LinkClosed(LINK, "cut"), False),
         (ev.StopRequested(), False),
         (ev.PersistFailed("EIO"), False),
-        (ev.DamageFound(BAD), True),
+        (damage_found(BAD), True),
     ],
 )
 def test_read_with_a_visible_min_id_succeeds_without_a_leader(
@@ -467,7 +467,7 @@ def test_min_id_read_on_a_damaged_node_reports_its_lag() -> None:
         follower.step(ReadRequested(ONE, min_id=EntryId(2), max_lag=Tick(50)))
     )
     follower.step(ev.LinkClosed(LINK, "cut"))
-    follower.step(ev.DamageFound(BAD))
+    follower.step(damage_found(BAD))
     new = LinkId(2)
     follower.step(ev.LinkOpened(new))
     follower.receive(WELCOME, StreamStart(LOG[1].head), link=new)

@@ -43,7 +43,7 @@ class FollowerHarness:
             durable_head=head,
             commit_index=EntryId(commit_id),
             applied_id=min(EntryId(commit_id), head.last_id),
-            repair=LogRepair(list(damage)),
+            repair=LogRepair(damage),
         )
         self.core = Follower(state, delay=Tick(0))
         self.core.start()

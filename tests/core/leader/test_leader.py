@@ -28,7 +28,7 @@ from replog.core.messages import (
 )
 from replog.core.types import GENESIS, EntryId, Epoch, NodeId, Tick
 from replog.core.write_concern import WriteConcern
-from tests.core.harness.disk import make_batch
+from tests.core.harness.disk import damage_found, make_batch
 from tests.core.harness.lone_follower import is_closed, log_lines, sent
 from tests.core.harness.stepped_world import (
     LOG,
@@ -148,7 +148,7 @@ def test_a_damaged_master_counts_nobody_beyond_its_own_damage() -> None:
     waiting = world.append("y", w=1)
     world.act(Action("disk", 0))
     bad = world.nodes[0].disk.corrupt(1, 1)
-    world.step(0, ev.DamageFound(bad))
+    world.step(0, damage_found(bad))
     world.act(Action("disk", 0))
     assert world.outcome(waiting) is None
     world.settle()
@@ -164,7 +164,7 @@ def test_followers_alone_do_not_meet_a_write_concern_if_the_leader_is_damaged() 
     waiting = world.append("y", w=2)
     world.act(Action("disk", 0))
     bad = world.nodes[0].disk.corrupt(1, 1)
-    world.step(0, ev.DamageFound(bad))
+    world.step(0, damage_found(bad))
     world.act(Action("disk", 0))
     for link, secondary in ((k, world.nodes[wire.secondary]) for k, wire in world.wires.items()):
         while world.wires[link].to_secondary:

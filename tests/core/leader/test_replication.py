@@ -161,7 +161,7 @@ def test_exactly_the_divergent_tail_is_truncated(shared: int, beyond: int) -> No
     own = chain(after, 1, *(f"own {number}" for number in range(beyond)))
     world = secondary_with(LOG[:shared] + own, commit_id=shared)
     world.check_at_rest()
-    cut = [line for line in world.nodes[1].log_lines if "quarantine" in line]
+    cut = [line for line in world.nodes[1].log_lines if "truncated the log" in line]
     assert len(cut) == (1 if beyond else 0)
     if beyond:
         assert f"after {shared} (" in cut[0]

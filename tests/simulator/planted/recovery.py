@@ -13,6 +13,7 @@ from replog.core.leader.reads import LeaderReads
 from replog.core.leader.replication import Replicator
 from replog.core.leader.single_voter import adoption, reasons
 from replog.core.raft import Raft
+from replog.core.repair import LogRepair
 from replog.core.retention import Retention
 from replog.node.completeness import Completeness
 from replog.node.disk_jobs import DiskJobs
@@ -44,7 +45,7 @@ BUGS = (
         "R13",
         edit(
             Follower, "_handle_slow_path_event", "self._handshake.maybe_send_report(out)",
-            "isinstance(event, LogStartChanged | DamageRepaired) or "
+            "isinstance(event, LogStartChanged | RepairStored) or "
             "self._handshake.maybe_send_report(out)",
         ),
         test=f"{SCENARIOS}test_follower_keeps_replicating_if_it_rejoins_while_it_restores_a_segment",
@@ -121,9 +122,9 @@ BUGS = (
         test=f"{SCENARIOS}test_nodes_that_start_while_their_last_segments_are_unreadable_discard_nothing",
     ),
     PlantedBug(
-        "report only the range that a repair was for",
+        "keep the ranges that storage no longer lists",
         "R13",
-        edit(DiskJobs, "_repair", "_events_after_recovery(others)", "_events_after_recovery(())"),
+        edit(LogRepair, "set_damage", "damage, version\n", "damage or self.damage[1:], version\n"),
         test=f"{SCENARIOS}test_one_repair_clears_every_range_that_has_become_readable",
     ),
     PlantedBug(
@@ -139,9 +140,12 @@ BUGS = (
         test=f"{SCENARIOS}test_first_master_enables_failover_only_with_an_intact_log",
     ),
     PlantedBug(
-        "report a repair before the remaining damage",
+        "report a repair without the remaining damage",
         "R13",
-        edit(DiskJobs, "_repair", "*remaining, ", ""),
+        edit(
+            DiskJobs, "_events_after_recovery", "(before, *self._state_change_events(), after)",
+            "(*self._state_change_events(), msgspec.structs.replace(after, damage=()))",
+        ),
         test=f"{SCENARIOS}test_repair_reports_the_damage_that_the_core_has_not_heard_of_yet",
     ),
     PlantedBug(
@@ -235,7 +239,7 @@ BUGS = (
     PlantedBug(
         "keep appends waiting after the master has restored a segment",
         "R10",
-        edit(Raft, "_handle_damage", "isinstance(event, LogStartChanged)", "False"),
+        edit(Raft, "_handle_repair_progress", "isinstance(event, LogStartChanged)", "False"),
         test=f"{SCENARIOS}test_wait_for_all_copies_ends_when_the_master_has_restored_its_segment",
     ),
     PlantedBug(

@@ -25,8 +25,7 @@ from replog.core.effects import (
 )
 from replog.core.events import (
     BytesReceived,
-    DamageFound,
-    DamageRepaired,
+    DamageChanged,
     DelayChanged,
     DiskSpaceChanged,
     DiskWriteDelayed,
@@ -46,6 +45,7 @@ from replog.core.events import (
     ReadRequested,
     Received,
     RepairFailed,
+    RepairStored,
     RequestAbandoned,
     StopRequested,
     Ticked,
@@ -60,7 +60,6 @@ from replog.core.messages import (
     Acknowledgement,
     Batches,
     CommitUpdate,
-    Damage,
     Fetch,
     FetchEnd,
     Heartbeat,
@@ -189,22 +188,22 @@ class Follower:
             case LogTruncated():
                 self.is_disk_full = False
                 self.reads.cap_awaited_ids(event.head.last_id)
-                self._handshake.handle_truncated(event.head, out)
+                self._handshake.handle_truncated(event, out)
             case TruncateRefused():
                 self._handshake.handle_truncate_refused()
-            case DamageFound():
-                self._handle_damage_found(event.damage, out)
-            case LogStartChanged() | DamageRepaired() | RepairFailed() if (
-                state.repair.handle_log_start_event(event, state.now, out)
-            ):
+            case DamageChanged():
+                self._handle_damage_changed(event, out)
+            case LogStartChanged():
+                state.repair.set_missing_range(event.missing_range, out)
                 out += map(
                     self._make_acknowledgement, self._leader_link_if_in_phase(LinkPhase.STREAMING)
                 )
-            case DamageRepaired():
-                self._handle_damage_repaired(event, out)
+            case RepairStored():
+                state.repair.handle_repair_stored(state.now)
             case RepairFailed():
                 state.repair.handle_repair_failed(state.now, event.reason, out)
-                if event.has_diverged and state.repair.fetch_link == state.leader_link:
+                is_from_leader = state.repair.fetch_link == state.leader_link
+                if event.has_diverged and is_from_leader and event.damage in state.damage:
                     self._handshake.handle_divergent_repair(event.damage, out)
             case DelayChanged():
                 self.delay = event.delay
@@ -402,26 +401,17 @@ class Follower:
         epoch = self.state.epoch
         out.append(AnswerFetch(link, fetch.after, through, FETCH_BYTES_MAX, epoch, self.visible_id))
 
-    def _handle_damage_found(self, damage: Damage, out: list[Effect]) -> None:
-        if self.state.repair.add_damage(damage, out):
-            # Hide the damaged entries, and stop reads from waiting for them.
-            self.reads.handle_damage_found(self.state.intact_id)
-            out.append(MakeVisible(self.visible_id))
-            self._handshake.restart_matching(out)
-
-    def _handle_damage_repaired(self, event: DamageRepaired, out: list[Effect]) -> None:
-        state = self.state
-        state.repair.handle_repaired(event.damage)
-        if not state.repair.damage or event.head.last_id > state.durable_head.last_id:
+    def _handle_damage_changed(self, event: DamageChanged, out: list[Effect]) -> None:
+        state, before = self.state, self.state.damage
+        if not state.repair.set_damage(event.damage, event.version, out):
+            return
+        if not state.repair.is_repaired_since(before):
+            self.reads.handle_damage_found(state.intact_id)
+        elif not state.damage or event.head.last_id > state.durable_head.last_id:
             # The corruption may have hidden later entries, so use the head found after the repair.
             state.durable_head = event.head
-        out.append(
-            LogMessage(
-                LogLevel.WARNING, f"the log was repaired from entry {event.damage.first_id} on"
-            )
-        )
-        self._handshake.restart_matching(out)
         out.append(MakeVisible(self.visible_id))
+        self._handshake.restart_matching(out)
 
     # --- visibility ---------------------------------------------------------------------
 

@@ -19,7 +19,7 @@ from replog.core.effects import (
     StoreTailLoss,
     TruncateLog,
 )
-from replog.core.events import LinkId
+from replog.core.events import LinkId, LogTruncated
 from replog.core.failure_detector import FailureDetector
 from replog.core.messages import (
     FORMAT_VERSION,
@@ -273,7 +273,7 @@ class Handshake:
         state.phase = LinkPhase.PROBING
         state.receive_buffer.restart(state.durable_head)
         head = state.intact_head
-        damage = tuple(state.repair.damage)
+        damage = state.damage
         log_end = state.durable_head.position if damage else None
         missing_id = state.repair.missing_through_id
         details = (self._report_count, log_end, missing_id, state.has_lost_tail)
@@ -433,9 +433,9 @@ class Handshake:
         """Allow a new `LogReport` after a truncation was refused because the damage has changed."""
         self._is_truncating = False
 
-    def handle_truncated(self, head: Head, out: list[Effect]) -> None:
-        """Record that the log was truncated to `head`, which allows a new `LogReport`."""
-        state = self._state
+    def handle_truncated(self, event: LogTruncated, out: list[Effect]) -> None:
+        """Record that the log was truncated, which allows a new `LogReport`."""
+        state, head = self._state, event.head
         self._is_truncating = False
         is_shorter = state.durable_head != head
         state.durable_head = head
@@ -445,10 +445,8 @@ class Handshake:
             state.withdrawn_id, state.applied_id = state.commit_index, head.last_id
             out.append(MakeVisible(head.last_id))
         state.receive_buffer.restart(head)
-        state.repair.forget_damage_after(head)
+        state.repair.set_damage((), event.damage_version, out)
         if is_shorter:
-            text = (
-                f"truncated the log and moved the entries after {head} to the quarantine directory"
-            )
+            text = f"truncated the log after {head}"
             fields = {"last_id": head.last_id}
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LOG_TRUNCATED, fields))

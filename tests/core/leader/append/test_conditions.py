@@ -9,6 +9,7 @@ from replog.core.effects import AppendPending, FindTopicLastId, RefusalReason, R
 from replog.core.events import RequestId
 from replog.core.types import EntryId, Tick
 from replog.core.write_concern import WriteConcern
+from tests.core.harness.disk import damage_found
 from tests.core.harness.stepped_world import SteppedWorld, serving_world
 
 
@@ -256,7 +257,7 @@ def test_acks_of_an_entry_after_damage_are_refused_as_damaged() -> None:
         world.append(text)
         world.settle()
     bad = world.nodes[0].disk.corrupt(2, 2)
-    world.step(0, ev.DamageFound(bad))
+    world.step(0, damage_found(bad))
     for entry_id in (2, 3, 4):
         refused = world.outcome(await_acks(world, entry_id))
         assert isinstance(refused, Refused)

@@ -21,7 +21,7 @@ from replog.core.leader.append.deduplication import KEY_WINDOW_ENTRIES, KeyWindo
 from replog.core.leader.append.request import Append
 from replog.core.leader.single_voter.startup import StartupPhase
 from replog.core.types import EntryId
-from tests.core.harness.disk import make_batch
+from tests.core.harness.disk import damage_found, make_batch
 from tests.core.harness.stepped_world import LOG, SteppedWorld, serving_world
 
 
@@ -373,7 +373,7 @@ def test_append_waiting_for_keys_is_refused_when_damage_is_found() -> None:
     corrupt = world.nodes[0].disk.corrupt(1, 1)
     world.slow_reads = True
     keyed = world.append("y", keys=("k",), w=1)
-    world.step(0, ev.DamageFound(corrupt))
+    world.step(0, damage_found(corrupt))
     world.slow_reads = False
     world.settle()
     refused = world.outcome(keyed)

@@ -11,6 +11,7 @@ from replog.core.leader.progress import LinkState
 from replog.core.leader.single_voter.startup import StartupPhase
 from replog.core.messages import Fetch, FetchEnd
 from replog.core.types import EntryId, Tick
+from tests.core.harness.disk import damage_found
 from tests.core.harness.stepped_world import FIVE, Action, SteppedWorld, Wire, lagging_master
 
 
@@ -147,7 +148,7 @@ def test_longer_log_damaged_after_the_leaders_head_does_not_block_forever(commit
     world = lagging_master(1, 5, commit_id=commit_id)
     world.dial_all()
     bad = world.nodes[1].disk.corrupt(4, None)
-    world.step(1, ev.DamageFound(bad))
+    world.step(1, damage_found(bad))
     world.run(600)
     assert world.nodes[0].disk.head == FIVE[2].head
     request = world.append("new", w=1)
@@ -224,7 +225,7 @@ def test_follower_is_streamed_to_if_the_log_reaches_its_head_during_the_search()
         world.act(quick[0])
     world.settle()
     assert second.state is LinkState.STREAMING
-    assert not [line for line in world.nodes[2].log_lines if "quarantine" in line]
+    assert not [line for line in world.nodes[2].log_lines if "truncated the log" in line]
 
 
 def test_match_search_restarts_if_the_leaders_log_has_grown() -> None:
@@ -256,4 +257,4 @@ def test_match_search_restarts_if_the_leaders_log_has_grown() -> None:
     world.step(0, *late)
     world.run(600)
     assert [len(node.disk.log) for node in world.nodes] == [5, 5, 5]
-    assert not [line for line in world.nodes[2].log_lines if "quarantine" in line]
+    assert not [line for line in world.nodes[2].log_lines if "truncated the log" in line]

@@ -310,7 +310,7 @@ class SingleVoter:
             case EpochStored():
                 self._handle_epoch_stored(event.epoch, out)
             case LogTruncated():
-                self._handle_tail_truncated(event.head, out)
+                self._handle_tail_truncated(event, out)
             case TruncateRefused():
                 self._is_truncating = False
                 if self.phase is StartupPhase.SERVING:
@@ -782,12 +782,12 @@ class SingleVoter:
             self._mark_tail_lost(out)
             out.append(TruncateLog(damage.before, unreadable=self.state.repair.unreadable_range))
 
-    def _handle_tail_truncated(self, head: Head, out: list[Effect]) -> None:
+    def _handle_tail_truncated(self, event: LogTruncated, out: list[Effect]) -> None:
         """Open a new epoch after a corrupt tail was truncated, to fetch the lost entries again."""
-        state = self.state
+        state, head = self.state, event.head
         self._is_truncating = False
         state.written_head = state.durable_head = head
-        state.repair.forget_damage_after(head)
+        state.repair.set_damage((), event.damage_version, out)
         self._leader.appends.invalidate_caches(out)
         self._reopen_epoch(f"the log lost its entries after {head.last_id}; fetching them", out)
 
