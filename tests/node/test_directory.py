@@ -189,7 +189,6 @@ async def test_emptied_master_refuses_appends_until_it_is_restored(nodes):
     with pytest.raises(RestoreError, match="--force"):
         await restore(nodes.url("s1"), str(master.directory))
     messages = []
-    shutil.rmtree(master.directory)
     head = await restore(
         nodes.url("s1"), str(master.directory), force=True, progress=messages.append
     )

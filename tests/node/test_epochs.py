@@ -208,7 +208,7 @@ async def test_restore_requires_a_secondary_added_while_the_source_was_down(node
         await restore(nodes.url("s1"), str(tmp_path / "restored"))
 
 
-async def test_node_refuses_to_start_from_an_interrupted_restore(nodes, tmp_path):
+async def test_interrupted_restore_cannot_be_started_but_can_be_repeated(nodes, tmp_path):
     await filled(nodes, "s1", entries=5)
     target = tmp_path / "restored"
 
@@ -219,8 +219,7 @@ async def test_node_refuses_to_start_from_an_interrupted_restore(nodes, tmp_path
         await restore(nodes.url("s1"), str(target), progress=interrupt)
     with pytest.raises(StorageError, match="did not finish"):
         await nodes.master("s1", name="restored")
-    with pytest.raises(StorageError, match="did not finish"):
-        await restore(nodes.url("s1"), str(target))
+    assert (await restore(nodes.url("s1"), str(target))).last_id == 5
 
 
 async def test_restore_refuses_to_merge_different_logs(nodes, tmp_path):

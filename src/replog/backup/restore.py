@@ -1,18 +1,15 @@
 """Create a new log with the entries of a backup or a data directory, for a restore or an erasure.
 
 Ids after the restore point will be reused, so the new log gets its own `log_id` and hashes. Nodes
-and subscribers of the old log then cannot mistake it for theirs. node.json gets the log id last,
-so the result of a killed restore can neither be started nor verified.
+and subscribers of the old log then cannot mistake it for theirs.
 """
 
 from __future__ import annotations
 
 import secrets
-import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
-from pathlib import Path
 
 from replog.backup.erasure import ErasurePlan
 from replog.backup.offsets import OFFSETS_FILE_NAME
@@ -21,12 +18,10 @@ from replog.backup.verification import IntactRange, VerifiedDirectory
 from replog.backup.view import entry_time
 from replog.core.errors import StorageError
 from replog.core.types import EntryId, Head, LogId
-from replog.node.directory import LOCK_NAME, STATE_NAME, lock_directory, state_path
-from replog.node.restore_from_peers import mark_as_unfinished, require_no_log
+from replog.node.restore_target import RestoreTarget
 from replog.storage.files import DataFiles, FileRange, PosixFilesystem
 from replog.storage.format.lines import format_time, parse_time
 from replog.storage.log import Log
-from replog.storage.node_state import store_node_state
 from replog.storage.recovery.survey import list_segments
 
 
@@ -51,13 +46,13 @@ class RestoredLog:
 
 def restore_backup(
     source: VerifiedDirectory,
-    directory: str,
+    target: RestoreTarget,
     point: RestorePoint,
     *,
     erasure_plan: ErasurePlan | None = None,
     progress: Callable[[EntryId], None] = lambda _: None,
 ) -> RestoredLog:
-    """Fill an empty data directory with the verified entries of `source`, up to `point`.
+    """Fill `target` with the verified entries of `source`, up to `point`.
 
     Args:
         erasure_plan: the entries whose messages are left out.
@@ -66,13 +61,11 @@ def restore_backup(
         ReplogError: the restore failed, and the files that it wrote are deleted.
     """
     assert source.log_id is not None, "a directory with entries has a log id"
-    filesystem = PosixFilesystem()
+    filesystem, directory, state = PosixFilesystem(), target.directory, target.state
     files = [FileRange(extent.name, 0, extent.size) for extent in source.extents]
     with ExitStack() as cleanup:
-        cleanup.callback(lock_directory(filesystem, directory).close)
-        state = require_no_log(filesystem, directory)
-        cleanup.enter_context(_removing_log_on_failure(Path(directory)))
-        state = mark_as_unfinished(filesystem, directory, state)
+        target.delete_partial_log()
+        cleanup.enter_context(_removing_log_on_failure(target))
         log = Log.open(filesystem, directory, log_id=None)
         cleanup.callback(log.close)
         log_id = LogId(secrets.token_hex(16))
@@ -107,7 +100,7 @@ def restore_backup(
             epoch_owner=state.node_id,
             has_failover=has_failover,
         )
-        store_node_state(filesystem, state_path(directory), new_state)
+        target.store_state(new_state)
         disk, last_id = DataFiles(filesystem, directory), log.head.last_id
         last_file = [file for file in list_segments(disk) if file.first_id <= last_id][-1]
         last_time = entry_time(disk, last_file, last_id)
@@ -122,20 +115,13 @@ def restore_backup(
 
 
 @contextmanager
-def _removing_log_on_failure(directory: Path) -> Iterator[None]:
-    """Delete a partial copy, so that it takes no space and the command can be repeated.
-
-    The caller has locked the directory, and has checked that it holds no log.
-    """
-    # node.json goes last, because it marks the other files as an unfinished restore.
-    new = [name for name in ("index", "quarantine", STATE_NAME) if not (directory / name).exists()]
-    names = ("segments", "marks", "marks.new", f"{STATE_NAME}.new", LOCK_NAME, *new)
+def _removing_log_on_failure(target: RestoreTarget) -> Iterator[None]:
+    """Delete a partial copy, so that it takes no space."""
     try:
         yield
     except BaseException:
-        with suppress(OSError):
-            for path in filter(Path.exists, map(directory.joinpath, names)):
-                (shutil.rmtree if path.is_dir() else Path.unlink)(path)
+        with suppress(StorageError):
+            target.delete_partial_log()
         raise
 
 

@@ -164,10 +164,10 @@ def verify_once(
         raise StorageError(f"{path} is not a data directory: it has no {disk.segments}{hint}")
     files = list_segments(disk) if has_segments else []
     log_id = state.log_id if state is not None else None
-    if state is not None and log_id is None and files:
+    if state is not None and log_id is None and (files or state.is_restoring):
         raise StorageError(
             f"{path} is the result of a restore that did not finish, so it may be incomplete; "
-            "restore again into an empty directory"
+            "repeat that restore"
         )
     mark = marks.durable if marks is not None else None
     # A node's directory and a backup record the log's durable end in the `marks` file. A plain copy

@@ -16,6 +16,7 @@ from replog.cli.backup_location import is_bucket
 from replog.cli.directory_check import describe_damage, describe_missing_start, describe_range
 from replog.cli.output import ExitCode, ProgressLine, fail, format_count, print_note
 from replog.core.errors import OutOfSpaceError
+from replog.node.restore_target import RestoreTarget
 from replog.storage.format.lines import format_time, parse_time
 
 
@@ -59,10 +60,13 @@ def _time_that_selects(intact: IntactRange, source: VerifiedDirectory) -> str:
 
 
 def create_log(
-    source: VerifiedDirectory, target: str, point: RestorePoint, plan: ErasurePlan | None = None
+    source: VerifiedDirectory,
+    target: RestoreTarget,
+    point: RestorePoint,
+    plan: ErasurePlan | None = None,
 ) -> RestoredLog:
     """Write the new log, and print its range and warnings. Raises: CommandError, ReplogError."""
-    line = ProgressLine()
+    line, directory = ProgressLine(), target.directory
 
     def show(last_id: int) -> None:
         line.show(lambda: f"copied {last_id} of {source.head.last_id}")
@@ -73,7 +77,7 @@ def create_log(
         cause = error.__cause__.strerror if isinstance(error.__cause__, OSError) else error
         size = sum(extent.size for extent in source.extents)
         fail(
-            f"{target} cannot be written ({cause}), and the partial copy was deleted. It needs "
+            f"{directory} cannot be written ({cause}), and the partial copy was deleted. It needs "
             f"about {size:,} bytes; repeat the command when the disk can take them",
             ExitCode.ENVIRONMENT,
         )
@@ -86,7 +90,7 @@ def create_log(
         print_note(f"warning: {shortfall}")
     for name in new.dropped_consumers:
         print_note(f"the consumer {name} is not restored, because the new log is in no backup yet")
-    if not is_bucket(source.path) and os.stat(source.path).st_uid != os.stat(target).st_uid:
-        command = shlex.join(["chown", "-R", f"--reference={source.path}", target])
-        print_note(f"the node must own {target}. If it runs as the source's owner: {command}")
+    if not is_bucket(source.path) and os.stat(source.path).st_uid != os.stat(directory).st_uid:
+        command = shlex.join(["chown", "-R", f"--reference={source.path}", directory])
+        print_note(f"the node must own {directory}. If it runs as the source's owner: {command}")
     return new

@@ -372,10 +372,14 @@ def load_state(filesystem: Filesystem, path: str) -> StoredNodeState | None:
         holds_segments = filesystem.exists(segments) and bool(filesystem.list(segments))
     except OSError as error:
         raise to_storage_error(error, f"{path} cannot be read") from error
-    if holds_segments and (state is None or state.log_id is None):
+    if holds_segments and state is None:
         raise StorageError(
-            f"{path} holds segments, but {STATE_NAME} has no log id. Either that file was lost, or "
-            "a restore did not finish; move the directory away and start with an empty one"
+            f"{path} holds segments, but no {STATE_NAME}; move it away, or use an empty directory"
+        )
+    if holds_segments and state is not None and state.log_id is None and not state.is_restoring:
+        # Before 1.4.0, this was the only sign of an unfinished restore.
+        raise StorageError(
+            f"a restore into {path} did not finish; move the directory away, and repeat the restore"
         )
     return state
 
@@ -405,6 +409,11 @@ def _load_or_create_state(
     if state is None:
         state = StoredNodeState(node_id=new_id())
         store_node_state(filesystem, state_path(path), state)
+    if state.is_restoring:
+        raise StorageError(
+            f"a restore into {path} did not finish, so its log is incomplete. Repeat the restore "
+            "with the same command. To start without that log instead, empty the directory"
+        )
     # If the stored epoch is this node's own, the node is resuming a take-over that began before a
     # restart.
     is_foreign_epoch = (

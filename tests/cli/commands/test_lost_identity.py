@@ -32,15 +32,15 @@ def last_line(data, *arguments):
     return done.stderr.splitlines()[-1]
 
 
-def set_state(data, *, log_id):
-    state = StoredNodeState(node_id=NodeId("n"), log_id=log_id)
+def set_state(data, **fields):
+    state = StoredNodeState(node_id=NodeId("n"), **fields)
     store_node_state(PosixFilesystem(), str(data / "node.json"), state)
 
 
 def test_advice_for_a_secondary_is_to_copy_the_log_from_the_master(data):
     assert last_line(data, "--role", "secondary") == (
-        f"replog: {data} holds segments of a log, but its node.json has no log id: it was lost, or "
-        f"a restore did not finish. {REFILLS}. {PROCEDURE}"
+        f"replog: {data} holds segments of a log, but its node.json is missing. "
+        f"{REFILLS}. {PROCEDURE}"
     )
 
 
@@ -73,9 +73,11 @@ def test_error_distinguishes_a_damaged_identity_from_a_lost_one(data):
     assert "but its node.json is damaged. " in line
 
 
-def test_unfinished_restore_gets_the_same_advice(data):
-    set_state(data, log_id=None)
-    assert "or a restore did not finish" in last_line(data, "--role", "secondary")
+@pytest.mark.parametrize("is_restoring", [True, False], ids=["current", "release 1.3.0"])
+def test_only_advice_for_an_unfinished_restore_is_to_repeat_it(data, is_restoring):
+    set_state(data, log_id=None, is_restoring=is_restoring)
+    line = last_line(data, "--role", "master").lower()
+    assert ("repeat the restore" in line, "restore from it" in line) == (True, False)
 
 
 def test_damaged_identity_without_segments_gets_no_restore_advice(data):

@@ -16,9 +16,7 @@ from msgspec.structs import replace
 
 from replog.backup.backup import Backup, DirectoryStore
 from replog.backup.offsets import OffsetSnapshot, encode_offsets, load_offsets
-from replog.backup.restore import restore_backup
-from replog.backup.rewriter import RestorePoint
-from replog.cli.directory_check import verify_directory
+from replog.cli import directory_check
 from replog.core.errors import StorageError
 from replog.core.types import EntryId, Epoch, LogId
 from replog.node.directory import load_state, lock_directory, open_directory
@@ -180,17 +178,62 @@ def test_restore_to_a_full_disk_removes_only_its_own_files(backup, tmp_path, mon
     assert "automatically" not in done.stderr
 
 
-def test_killed_restore_is_neither_started_nor_verified_nor_restored(backup, tmp_path):
-    def copy_as_if_killed(last_id):
-        shutil.copytree(tmp_path / "whole", partial, dirs_exist_ok=True)
+def assert_is_unfinished(directory, tmp_path):
+    for role in Role:
+        with pytest.raises(StorageError, match="Repeat the restore"):
+            open_directory(PosixFilesystem(), str(directory), role=role, take_over=False)
+    for done in (run("verify", directory), run("restore", "--from", directory, tmp_path / "other")):
+        assert (done.exit_code, "did not finish" in done.output) == (1, True)
 
-    partial, verified = tmp_path / "partial", verify_directory(str(backup))
-    restore_backup(verified, str(tmp_path / "whole"), RestorePoint(), progress=copy_as_if_killed)
-    with pytest.raises(StorageError, match="a restore did not finish"):
-        load_state(PosixFilesystem(), str(partial))
-    for done in (run("verify", partial), run("restore", "--from", partial, tmp_path / "data")):
-        assert done.exit_code != 0
-        assert "did not finish" in done.output
+
+@pytest.mark.parametrize(
+    "step",
+    [(directory_check, "verify_directory"), (Log, "append_batches"), (Log, "store_durable_mark")],
+    ids=lambda step: step[1],
+)
+def test_killed_restore_is_never_taken_for_a_log_and_can_be_repeated(
+    backup, tmp_path, monkeypatch, step
+):
+    partial, perform = tmp_path / "partial", getattr(*step)
+
+    def copy_as_if_killed(*arguments, **options):
+        if not partial.exists():
+            shutil.copytree(tmp_path / "whole", partial)
+        return perform(*arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(*step, copy_as_if_killed)
+        assert run("restore", "--from", backup, tmp_path / "whole").exit_code == 0
+    assert_is_unfinished(partial, tmp_path)
+
+    files = sorted(partial.rglob("*"))
+    assert run("restore", "--from", backup, "--to-id", 99, partial).exit_code != 0
+    assert sorted(partial.rglob("*")) == files
+    assert_is_unfinished(partial, tmp_path)
+
+    assert run("restore", "--from", backup, partial).stdout == "20\n"
+    assert list(map(contents, batches_in(partial))) == list(map(contents, batches_in(backup)))
+    open_directory(PosixFilesystem(), str(partial), role=Role.MASTER, take_over=False).close()
+
+
+def test_restore_that_is_cancelled_frees_its_space_but_stays_unfinished(
+    backup, tmp_path, monkeypatch
+):
+    def press_ctrl_c(_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Log, "store_durable_mark", press_ctrl_c)
+    assert run("restore", "--from", backup, tmp_path / "data").exit_code != 0
+    assert not (tmp_path / "data" / "segments").exists()
+    assert_is_unfinished(tmp_path / "data", tmp_path)
+
+
+def test_refused_restore_leaves_an_empty_node_as_it_was(backup, tmp_path):
+    data = tmp_path / "data"
+    open_directory(PosixFilesystem(), str(data), role=Role.SECONDARY, take_over=False).close()
+    before = load_state(PosixFilesystem(), str(data))
+    assert run("restore", "--from", backup, "--to-id", 99, data).exit_code != 0
+    assert load_state(PosixFilesystem(), str(data)) == before
 
 
 def test_backup_without_its_oldest_segment_restores_from_its_first_entry(backup, tmp_path):

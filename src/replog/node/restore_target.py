@@ -1,0 +1,103 @@
+"""The data directory that a restore or an erasure fills.
+
+From the start of the command, node.json has `is_restoring`. The write that adds the log id also
+clears that flag. So wherever the command is killed, no node starts on the directory, and
+nothing verifies it. The next restore replaces what it holds.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from replog.core.errors import ConfigurationError, OutOfSpaceError, StorageError
+from replog.node.directory import (
+    LOCK_NAME,
+    SEGMENTS_NAME,
+    STATE_NAME,
+    load_state,
+    lock_directory,
+    new_node_id,
+    state_path,
+)
+from replog.storage.files import PosixFilesystem, to_storage_error
+from replog.storage.node_state import StoredNodeState, store_node_state
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreTarget:
+    """A locked directory whose log files, if it has any, come from an unfinished restore.
+
+    Attributes:
+        state: the node's identity and epoch, from which the caller derives the final node.json.
+    """
+
+    directory: str
+    state: StoredNodeState
+
+    def delete_partial_log(self) -> None:
+        """Raises: StorageError."""
+        names = (SEGMENTS_NAME, "index", "marks", "marks.new")
+        try:
+            for path in filter(Path.exists, map(Path(self.directory).joinpath, names)):
+                (shutil.rmtree if path.is_dir() else Path.unlink)(path)
+        except OSError as error:
+            raise to_storage_error(error, f"{self.directory} cannot be emptied") from error
+
+    def store_state(self, state: StoredNodeState) -> None:
+        store_node_state(PosixFilesystem(), state_path(self.directory), state)
+
+
+@contextmanager
+def open_restore_target(
+    directory: str, *, unmark_on: type[BaseException] = Exception
+) -> Iterator[RestoreTarget]:
+    """Lock `directory`, which may be missing, and mark it until the caller stores the final state.
+
+    Args:
+        unmark_on: the failures that remove the mark again, if they leave no segments. By default,
+            Ctrl-C keeps it, as a kill does.
+
+    Raises:
+        ReplogError: the directory is in use, holds a log, or cannot be written.
+    """
+    filesystem, path = PosixFilesystem(), Path(directory)
+    is_new = not os.path.exists(directory)
+    with closing(lock_directory(filesystem, directory)):
+        before = load_state(filesystem, directory)
+        if before is not None and before.log_id is not None:
+            raise ConfigurationError(
+                f"{directory} already holds the log {before.log_id}; move it away, or choose an "
+                "empty directory"
+            )
+        state = before or StoredNodeState(node_id=new_node_id())
+        target = RestoreTarget(directory, replace(state, is_restoring=False))
+        try:
+            target.store_state(replace(state, is_restoring=True))
+            yield target
+        except unmark_on as error:
+            with suppress(OSError, StorageError):
+                if not any(path.glob(f"{SEGMENTS_NAME}/*")):
+                    _unmark(target, before, is_new=is_new)
+            if not isinstance(error, OutOfSpaceError):
+                raise
+            # The error's own advice is for a node, which resumes by itself.
+            cause = error.__cause__.strerror if isinstance(error.__cause__, OSError) else error
+            raise StorageError(
+                f"{directory} cannot be written ({cause}); free space, and repeat the command"
+            ) from error
+
+
+def _unmark(target: RestoreTarget, before: StoredNodeState | None, *, is_new: bool) -> None:
+    path = Path(target.directory)
+    if before is not None:
+        target.store_state(before)
+        return
+    for name in (STATE_NAME, f"{STATE_NAME}.new", LOCK_NAME):
+        (path / name).unlink(missing_ok=True)
+    if is_new:
+        path.rmdir()
