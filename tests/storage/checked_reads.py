@@ -61,8 +61,7 @@ def _search(**conditions):
 
 
 def _segment(log, entry_id):
-    first_id = log.start_of_segment(entry_id).last_id + 1
-    [segment] = log.committed_segments(ENTRIES, range(first_id, first_id + 1))
+    *_, segment = log.committed_segments(ENTRIES, range(1, entry_id + 1))
     return log.read_segment(segment.first_id, 0, segment.end.offset)
 
 
@@ -77,7 +76,7 @@ def _replication(log, entry_id):
 READS = {
     "page": _page,
     "replay": lambda log, _: read(log),
-    "since": lambda log, entry_id: log.first_id_since(TIME_MS + 1000 * entry_id),
+    "since": lambda log, entry_id: log.first_id_since(TIME_MS + 1000 * entry_id, entry_id),
     "metadata": lambda log, entry_id: log.lines_for_range(entry_id, entry_id, MERKLE_LEAF_FIELDS),
     "topic": lambda log, entry_id: log.lines_for_ids(f"user-{entry_id % 7}", [entry_id]),
     "topic-index": lambda log, entry_id: log.topics.batch_topics(entry_id, entry_id),

@@ -152,7 +152,7 @@ def check_entries(log, original, random):
 def check_files(log, original, random):
     """Check that the committed segments contain only complete, committed batches."""
     ends = [head.last_id for head in original.heads]
-    for committed in {0, *random.choices(ends, k=4), ends[-1] + 5}:
+    for committed in {0, *random.choices(ends, k=4), ends[-1]}:
         found = log.committed_segments(EntryId(committed))
         parts = {}
         for one in original.batches:

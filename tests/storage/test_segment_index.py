@@ -39,6 +39,26 @@ def test_read_reports_a_bit_that_flipped_after_verification(name, entry_id):
         assert read(log) == original.lines(entry_id - 1)
 
 
+@pytest.mark.parametrize("name", [name for name in READS if name not in {"replay", "replication"}])
+@pytest.mark.parametrize("damaged_id", [1, 45])
+def test_read_of_an_entry_is_refused_once_another_read_has_found_earlier_damage(name, damaged_id):
+    """The caller chose the entry while it was visible, so a shorter result would look complete."""
+    disk, log = open_verified()
+    batch = sample()[0].batches[damaged_id - 1]
+    disk.flip_bit(batch.path, batch.span.entries_start + 20, 0)
+    log.reverify([damaged_id])
+    with pytest.raises(DamagedLogError):
+        READS[name](log, ENTRIES)
+
+
+def test_origins_are_refused_while_damage_may_hide_a_restored_segment():
+    disk, log = open_verified()
+    disk.flip_bit(sample()[0].segments[0], 200, 0)
+    log.reverify([1])
+    with pytest.raises(DamagedLogError):
+        log.origins()
+
+
 @pytest.mark.parametrize(
     ("segment", "load"),
     [(0, lambda log: log.origins()), (-1, lambda log: log.consumers.header_snapshot)],

@@ -155,9 +155,9 @@ class AsyncLogReader:
         """Return the idempotency key of a stored entry, if it has one. Raises: DamagedLogError."""
         return await self._run_in_thread(partial(self._disk_log.key_of, id))
 
-    async def first_id_since(self, time_ms: int) -> EntryId:
-        """Return the first id stored at or after `time_ms`. Raises: DamagedLogError."""
-        return await self._run_in_thread(partial(self._disk_log.first_id_since, time_ms))
+    async def first_id_since(self, time_ms: int, through: EntryId = NO_ENTRY) -> EntryId:
+        """Return the first id stored at or after `time_ms`; see `lookup.first_id_since`."""
+        return await self._run_in_thread(partial(self._disk_log.first_id_since, time_ms, through))
 
     async def segments(
         self, committed_id: EntryId, first_ids: range

@@ -24,7 +24,7 @@ from typing import Self, TypeVar
 import msgspec
 
 from replog.core.errors import DamagedLogError, EntriesTrimmedError, StorageError
-from replog.core.types import GENESIS, EntryId, Head
+from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head
 from replog.storage.files import File
 from replog.storage.format.batches import BadBatch, BatchBoundary, BatchSpan, BatchWalker
 from replog.storage.format.lines import MalformedLineError, entry_prefix, format_time
@@ -76,6 +76,20 @@ def unavailable_entry_error(segment_set: SegmentSet, id: EntryId) -> DamagedLogE
             f"{segment_set.damage[0].first_id}); the range will be fetched from another node"
         )
     return DamagedLogError(f"id {id} is not in the log, which ends at {segment_set.head.last_id}")
+
+
+def _last_id(segments: Sequence[Segment]) -> EntryId:
+    return segments[-1].stop.head.last_id if segments else NO_ENTRY
+
+
+def _require_end(segment_set: SegmentSet, last_id: EntryId, through: EntryId) -> None:
+    """Raise DamagedLogError if a lookup that had to reach `through` ended at `last_id` before it.
+
+    Safety: damage may have shortened the log since the caller chose `through`. The result would
+    then leave out entries, and still look complete.
+    """
+    if last_id < through:
+        raise unavailable_entry_error(segment_set, through)
 
 
 @contextmanager
@@ -333,22 +347,24 @@ def batches_at(
     return retry_if_replaced(attempt)
 
 
-def first_id_since(segment_set: SegmentSet, time_ms: int) -> EntryId:
+def first_id_since(segment_set: SegmentSet, time_ms: int, through: EntryId) -> EntryId:
     """Return the first id appended at or after `time_ms`, or the next id if there is none.
 
     This reads the batches between two index points.
 
     Raises:
-        DamagedLogError: verification failed.
+        DamagedLogError: verification failed, or the entries up to `through` cannot all be searched.
     """
     time_ms = min(max(time_ms, 0), TIME_MS_MAX)
     time = format_time(time_ms)  # timestamps sort as bytes and never decrease along the log
 
     def attempt() -> EntryId:
-        head, segments = segment_set.head, segment_set.segments
+        segments = segment_set.segments
+        last_id = _last_id(segments)  # It is read first, because the writer may append meanwhile.
         index = bisect_left(segments, time, key=lambda segment: segment.stop.time)
         if index == len(segments):
-            return EntryId(head.last_id + 1)
+            _require_end(segment_set, last_id, through)
+            return EntryId(last_id + 1)
         segment = segments[index]
         with OpenSegment(segment_set, segment) as open_segment:
             point = open_segment.index.point_before_time(time_ms)
@@ -598,7 +614,7 @@ def committed_segments(
         first_ids: return only the segments that begin with one of these entries.
 
     Raises:
-        DamagedLogError: verification failed.
+        DamagedLogError: verification failed, or damage hides some of these segments.
     """
 
     def attempt() -> tuple[CommittedSegment, ...]:
@@ -616,6 +632,8 @@ def committed_segments(
                 is_sealed &= end == segment.stop
             if end is not None:
                 committed.append(CommittedSegment(segment.first_id, end, is_sealed))
+        else:
+            _require_end(segment_set, _last_id(segments), committed_id)
         return tuple(committed)
 
     return retry_if_replaced(attempt)

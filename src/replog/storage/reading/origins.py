@@ -12,10 +12,10 @@ from collections.abc import Mapping
 
 import msgspec
 
-from replog.core.errors import StorageError
+from replog.core.errors import DamagedLogError, StorageError
 from replog.core.types import EntryId, LogId
 from replog.storage.reading.lookup import header_of, retry_if_replaced
-from replog.storage.segment_set import SegmentSet
+from replog.storage.segment_set import SegmentSet, damage_message
 from replog.storage.segments import Segment
 
 Origins = Mapping[LogId, EntryId]
@@ -68,8 +68,10 @@ def read_origins(segment_set: SegmentSet) -> Origins:
 
     def attempt() -> Origins:
         # The restored segments come first, and the last of them has the complete list.
-        segments = segment_set.segments
+        known, segments = segment_set.damage, segment_set.segments
         count = bisect_left(segments, 1, key=lambda segment: not origins_of(segment))
+        if count == len(segments) and (damage := known or segment_set.damage):
+            raise DamagedLogError(damage_message(damage[0]))  # It may hide that last segment.
         return origins_of(segments[count - 1]) if count else {}
 
     return retry_if_replaced(attempt)

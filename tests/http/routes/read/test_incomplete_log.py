@@ -49,6 +49,32 @@ def test_intact_part_is_served_with_the_true_end_of_the_log(server, query, ids, 
     assert (response.headers["log-committed"], "link" in response.headers) == ("9", has_next_page)
 
 
+def after_read_point(node, change):
+    """Call `change` once, when the next read has got its point."""
+
+    async def read_point(freshness):
+        del node.read_point
+        point = await node.read_point(freshness)
+        change()
+        return point
+
+    node.read_point = read_point
+
+
+@pytest.mark.parametrize("query", ["until=2999-01-01", "since=1970-01-01T00:00:05Z&to=5"])
+def test_time_range_is_refused_if_more_damage_is_found_while_it_is_resolved(server, query):
+    node = server.node
+    after_read_point(node, lambda: setattr(node, "lines", node.lines[:2]))
+    assert server.request("GET", f"/logs?{query}").problem()["type"] == "/problems/damaged"
+
+
+def test_read_is_complete_if_damage_is_found_and_repaired_while_it_waits(server):
+    node, lines = server.node, server.node.lines
+    node.incomplete, node.lines = None, lines[:2]
+    after_read_point(node, lambda: vars(node).update(lines=lines, corruptions_found=1))
+    assert len(json.loads(server.request("GET", "/logs?min_id=1").body)) == 5
+
+
 def test_page_needs_an_explicit_end_if_the_true_end_is_unknown(server):
     server.node.incomplete = IncompleteLog("lost", is_damaged=True, intact_id=5)
     expected = {"/logs?limit=2": 503, "/logs?to=5": 200, "/logs/5": 200}
