@@ -16,19 +16,38 @@ def replace_disk(system, machine):
 
 
 def replace_machine(system, machine):
-    steps = system.procedure(PAGE, "Replace a lost machine")
-    steps.run(2, a=machine)
-    steps.run(
-        3, on=machine, new="new" if system.has_failover else "off", offsite=system.backup.track
+    system.procedure(PAGE, "Replace a lost machine").run(2, a=machine)
+    system.configure(machine)
+    restart_node(system, machine)
+
+
+def take_over(system, machine):
+    steps = system.procedure(PAGE, "Recover from the permanent loss of a majority")
+    steps.run(3, on=machine)
+    restart_node(system, machine)
+    steps.run(4, on=machine)
+
+
+def give_up_entries(system, machine, *, is_membership_lost=False):
+    steps = system.procedure(PAGE, "Give up entries that no node has")
+    steps.run(1, on=machine)
+    if is_membership_lost:
+        machine.run("systemctl restart replog")
+        wait_until(lambda: system.health(machine).get("status") == "no-master", "it has started")
+        steps.run(2, on=machine)
+    else:
+        steps.skip(2)
+    restart_node(system, machine)
+    steps.run(3, on=machine)
+
+
+def log_position(system, machine):
+    """Return the `last_epoch` and `last_id` of a node, as soon as it responds."""
+    output = system.procedure(PAGE, "Find the latest log").repeat(1, c=machine)
+    [epoch], [id_] = (
+        re.findall(rf'"last_{name}": ?(\d+)', output.stdout) for name in ("epoch", "id")
     )
-    restart_node(system, machine)
-
-
-def start_once_with_variables(system, steps, number, machine, **values):
-    """Run a step that sets variables, the restart, and the next step, which removes them."""
-    steps.run(number, on=machine, **values)
-    restart_node(system, machine)
-    steps.run(number + 1, on=machine, **values)
+    return int(epoch), int(id_)
 
 
 def restore(system, backup, *options, loses_entries=True):
