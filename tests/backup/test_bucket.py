@@ -1,5 +1,6 @@
 """A bucket's errors and retries."""
 
+import time
 from http.server import BaseHTTPRequestHandler
 from threading import Thread
 from types import SimpleNamespace
@@ -8,6 +9,7 @@ import pytest
 
 from replog.backup.bucket import Bucket
 from replog.core.errors import ArchivedObjectError, BucketError
+from replog.storage.log import SEGMENT_BYTES_MAX
 from replog.testing import free_ports
 from tests.support.quiet_server import QuietServer
 from tests.support.seaweedfs import s3_environment
@@ -47,8 +49,14 @@ def server():
                 self.end_headers()
                 self.wfile.write(body)
 
+        def do_PUT(self):
+            server.before_upload()
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.do_GET()
+
     with QuietServer(("127.0.0.1", 0), Handler) as server:
         server.url, server.paths = f"http://127.0.0.1:{server.server_port}", []
+        server.before_upload = lambda: None
         Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield server
         server.shutdown()
@@ -84,6 +92,21 @@ def test_configured_number_of_attempts_applies(open_bucket, server, fault):
     with pytest.raises(BucketError):
         open_bucket(server.url, AWS_MAX_ATTEMPTS="4").get("marks")
     assert len(server.paths) == 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["before_upload", "respond"])
+def test_only_a_large_upload_outlasts_the_usual_timeouts(open_bucket, server, monkeypatch, step):
+    """The server is slow to take the body, as on a slow link, or to answer, as a gateway is."""
+    for name in ("CONNECT_TIMEOUT_S", "READ_TIMEOUT_S"):
+        monkeypatch.setattr(f"replog.backup.bucket.{name}", 0.05)
+    server.respond = lambda: whole(b"")
+    setattr(server, step, lambda: time.sleep(1.5) or whole(b""))
+    bucket = open_bucket(server.url, AWS_MAX_ATTEMPTS="1")
+
+    bucket.put("segment", bytes(SEGMENT_BYTES_MAX))
+    with pytest.raises(BucketError, match="timeout"):
+        bucket.put("marks", b"small")
 
 
 def test_listing_resumes_at_the_page_that_failed(open_bucket, server, pauses):

@@ -39,15 +39,27 @@ _TEMPORARY_STATUSES: Final = frozenset({408, 429, 500, 502, 503, 504})
 _LISTING_FIELDS: Final = ("Name", "IsTruncated", "KeyCount", "Contents")
 """Even an empty listing has one of these. botocore accepts any XML or an empty body as one."""
 
-_CONFIG: Final = Config(
-    # Many providers reject the SDK's default checksums. Content-MD5 protects uploads instead, and
-    # makes it unnecessary to hash them a second time for the signature.
-    request_checksum_calculation="when_required",
-    response_checksum_validation="when_required",
-    s3={"payload_signing_enabled": False},
-    connect_timeout=5,
-    read_timeout=20,
-)
+LARGE_UPLOAD_BYTES_MIN: Final = 1_000_000
+
+LARGE_UPLOAD_TIMEOUT_S: Final = 600.0
+"""How long a large upload may show no progress. Socket buffers and gateways can take a whole
+segment at once, and the response then comes only when they have passed it on."""
+
+CONNECT_TIMEOUT_S: Final = 5.0
+READ_TIMEOUT_S: Final = 20.0
+
+
+def _config(connect_timeout_s: float, read_timeout_s: float) -> Config:
+    """Each timeout limits one wait. The first also applies while a request's body is sent."""
+    return Config(
+        # Many providers reject the SDK's default checksums. Content-MD5 protects uploads instead,
+        # and makes it unnecessary to hash them a second time for the signature.
+        request_checksum_calculation="when_required",
+        response_checksum_validation="when_required",
+        s3={"payload_signing_enabled": False},
+        connect_timeout=connect_timeout_s,
+        read_timeout=read_timeout_s,
+    )
 
 
 class _BrokenDownloadError(OSError):
@@ -88,15 +100,19 @@ class Bucket:
         region = os.environ.get("AWS_REGION") or None  # botocore reads only AWS_DEFAULT_REGION.
         with self._translated_errors("use", ""):
             session = botocore.session.get_session()
-            client = session.create_client("s3", region_name=region, config=_CONFIG)
+            create = partial(session.create_client, "s3", region_name=region)
+            client = create(config=_config(CONNECT_TIMEOUT_S, READ_TIMEOUT_S))
+            patient_client = create(config=_config(LARGE_UPLOAD_TIMEOUT_S, LARGE_UPLOAD_TIMEOUT_S))
             self._attempts_max: int | None = session.get_config_variable("max_attempts")
         self._client = cast("_S3Client", client)
+        self._large_upload_client = cast("_S3Client", patient_client)
         self._has_responded = False
         self.on_retry: Callable[[BucketError], None] = lambda _: None
 
     def put(self, key: str, data: bytes) -> None:
         digest = b64encode(md5(data, usedforsecurity=False).digest()).decode()
-        upload = partial(self._client.put_object, Body=data, ContentMD5=digest, **self._locate(key))
+        client = self._client if len(data) < LARGE_UPLOAD_BYTES_MIN else self._large_upload_client
+        upload = partial(client.put_object, Body=data, ContentMD5=digest, **self._locate(key))
         self._request("write", key, upload)
 
     def get(self, key: str, part: range | None = None) -> bytes | None:
