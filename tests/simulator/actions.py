@@ -26,7 +26,7 @@ UNTRACED = frozenset({"append", "burst", "read", "retry", "receipt", "race on to
 TOPICS = ("order:1", "order:2", "stock", "price")
 
 
-def act(world: World) -> None:
+def act(world: World, handlers: dict[str, Callable[[World, SimNode], None]]) -> None:
     """Perform one random action, chosen by the profile's weights."""
     [name] = world.random.choices(world.action_names, cum_weights=world.action_weights)
     node = world.random.choice(world.nodes)
@@ -36,7 +36,7 @@ def act(world: World) -> None:
         node = world.random.choice(active or world.nodes)
     if name not in UNTRACED:
         world.add_trace(node, f"* {name}")
-    HANDLERS[name](world, node)
+    handlers[name](world, node)
 
 
 def append(world: World, _: SimNode) -> None:

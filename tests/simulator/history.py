@@ -8,13 +8,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from replog.core.effects import Stored
-from tests.simulator.actions import act
+from tests.simulator import actions, availability, elections
 from tests.simulator.clock import UNITS_PER_SECOND, seconds
-from tests.simulator.profile import draw_profile
+from tests.simulator.profile import draw_profile, focus_on_elections
 from tests.simulator.reader_threads import read_lines
 from tests.simulator.requests import Append, Read
 from tests.simulator.rng import FastRandom
 from tests.simulator.shell import SimNode
+from tests.simulator.trace import describe_nodes
 from tests.simulator.violation import raise_violation
 from tests.simulator.world import Trace, World
 
@@ -23,6 +24,9 @@ RECOVERY_TIMEOUT = seconds(60.0)
 TIME_PER_LOST_SEGMENT = seconds(5.0)
 """A node waits this long to retry a fetch from a peer that is still restoring the same segment."""
 RETRY_INTERVAL = seconds(0.5)
+ELECTION_SEEDS = range(1, 2**63, 3)
+"""With failover, every third history is about elections."""
+HANDLERS = actions.HANDLERS | elections.HANDLERS
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +58,8 @@ def run(
     profile = draw_profile(
         random, has_failover=has_failover, steps=steps, focus=focus, is_capped=is_capped
     )
+    if has_failover and is_capped and steps is None and focus is None and seed in ELECTION_SEEDS:
+        profile = focus_on_elections(random, profile)
     world = World(random, profile, trace)
     world.add_trace(None, f"seed {seed}: {profile}")
     try:
@@ -84,11 +90,15 @@ def _simulate(world: World) -> None:
         world.clock.wait_for(lambda: world.membership.is_stable, within=seconds(10.0))
     for _ in range(world.profile.steps):
         world.run_for(world.random.randint(*world.profile.gap))
-        act(world)
-    if world.profile.is_capped:
-        check_recovery(world)
-    else:
+        actions.act(world, HANDLERS)
+    if not world.profile.is_capped:
         _check_safety(world)
+        return
+    if world.profile.ambush_rates:
+        availability.check_majority_recovers(world)
+    check_recovery(world)
+    if world.profile.has_failover:
+        availability.check_availability(world)
 
 
 def _check_safety(world: World) -> None:
@@ -177,22 +187,6 @@ def _step_before_deadline(world: World, deadline: int, problem: str) -> None:
             "P9", f"{timeout_s} s after the last fault, {problem}{describe_nodes(world)}"
         )
     world.clock.run_next()
-
-
-def describe_nodes(world: World) -> str:
-    waiting = [request.request for request in world.clients.waiting_requests()]
-    return "".join(map(_describe_node, world.nodes)) + f"\nThe requests {waiting} are waiting."
-
-
-def _describe_node(node: SimNode) -> str:
-    if node.directory is None:
-        return f"\n{node.name} is down"
-    log, core, incomplete = node.directory.log, node.core, node.completeness.incomplete_log()
-    return (
-        f"\n{node.node_id} is {core.role.name} in epoch {core.epoch} ({core.state.phase.name}), "
-        f"voters {sorted(core.voters)}, holds {log.first_id} to {log.durable}, shows "
-        f"{core.state.visible_id}{f'; {incomplete.reason[:120]}' if incomplete else ''}"
-    )
 
 
 def _members(world: World) -> list[SimNode]:

@@ -44,6 +44,7 @@ class Checker:
         last_nonempty_hash: Maps the hash of an empty batch to that of the last non-empty batch
             before it.
         trimmed_id: The last id that an operator has asked a master to trim.
+        committed_first_id: The log start of the latest trim that a majority has stored.
         lost_oldest_id: The last id of the oldest segments that any disk has lost.
         log_id: The id of the first log in which a node presented entries.
     """
@@ -60,7 +61,9 @@ class Checker:
     line_ends: list[int] = field(default_factory=lambda: [0])
     epoch_owner: dict[int, str] = field(default_factory=dict)
     last_segment_by_head: dict[bytes, tuple[str, bytes]] = field(default_factory=dict)
+    epoch_winners: dict[int, str] = field(default_factory=dict)
     trimmed_id: int = 0
+    committed_first_id: int = 0
     lost_oldest_id: int = 0
     log_id: str | None = None
     keys: IdempotencyChecker = field(init=False)

@@ -36,8 +36,10 @@ class Membership:
         self._leaving: set[str] = set()
         """The nodes whose removal was requested. It may take effect at any later time."""
         self._moved: list[SimNode] = []
+        self._appended: set[Members | None] = set()
 
     def observe(self, master: SimNode) -> None:
+        self._appended.add(master.core.leader.members)
         members = master.core.leader.committed_members
         if members is None or members is self.committed:
             return
@@ -59,6 +61,12 @@ class Membership:
             return self._founders
         listed = [self.node_of(member.node_id) for member in self.committed.nodes]
         return [node for node in listed if node.name not in self._leaving]
+
+    @property
+    def possible_voters(self) -> list[frozenset[NodeId]]:
+        """The voters of the committed membership, and of each one that may replace it."""
+        number = self.committed.sequence_number
+        return [one.voters for one in self._appended if one and one.sequence_number >= number]
 
     @property
     def dropped_founders(self) -> list[str]:

@@ -20,11 +20,20 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from replog.core.events import LinkId, PeerIndex
-from replog.core.messages import Batches, Heartbeat, Message
+from replog.core.messages import (
+    Batches,
+    Heartbeat,
+    LeaderCheckAck,
+    Message,
+    ReadIndexResponse,
+    VoteRequest,
+    VoteResponse,
+)
 from replog.transport.codec import PRIORITY_MESSAGES
 from tests.simulator.clock import Clock, seconds
 
 CONNECT_TIMEOUT = seconds(1.5)
+REPLAYED_MESSAGES = (VoteRequest, VoteResponse, LeaderCheckAck, ReadIndexResponse)
 
 
 class Host(Protocol):
@@ -61,6 +70,7 @@ class Endpoint:
     in_flight: deque[Message | str] = field(default_factory=deque)
     last_arrival: int = 0
     peer: Endpoint | None = None
+    replayable: dict[type, list[Message]] = field(default_factory=dict)
 
     @property
     def is_alive(self) -> bool:
@@ -74,6 +84,7 @@ class Network:
         paused: The (from, to) pairs of names whose traffic is held.
         corrupts: The number of batches still to be delivered with a flipped bit.
         duplicates: The number of messages still to be delivered twice.
+        replay_rate: How often an earlier message of the same type precedes one that is sent.
         latency: The bounds of a message's delay, in clock units.
         counts: How often each event occurred, for the coverage assertions.
     """
@@ -86,6 +97,7 @@ class Network:
         self.latency = (1, 50)
         self.corrupts = 0
         self.duplicates = 0
+        self.replay_rate = 0.0
         self.counts: dict[str, int] = {}
 
     def dial(
@@ -118,6 +130,7 @@ class Network:
         assert end.peer is not None
         if end.is_open:
             message = self._maybe_corrupt(message)
+            self._maybe_replay(end, message)
             self._enqueue(end.peer, message)
             self._maybe_duplicate(end, message)
 
@@ -175,9 +188,13 @@ class Network:
     def pause(self, source: str, target: str) -> None:
         self.paused.add((source, target))
 
-    def resume(self) -> None:
-        """End all pauses, and deliver the held messages in order."""
-        self.paused.clear()
+    def pause_for(self, duration: int, source: str, target: str) -> None:
+        self.pause(source, target)
+        self._clock.after(duration, partial(self.resume, (source, target)))
+
+    def resume(self, *pairs: tuple[str, str]) -> None:
+        """End these pauses or all of them, and deliver the held messages in order."""
+        self.paused.difference_update(pairs or tuple(self.paused))
         for end in list(self._ends):
             for _ in range(len(end.in_flight)):
                 self._clock.after(self._delay(), partial(self._arrive, end))
@@ -283,6 +300,15 @@ class Network:
                 self._enqueue(end.peer, message)
 
         self._clock.after(self._random.choice((0, 1, 5)) * self._delay(), deliver_duplicate)
+
+    def _maybe_replay(self, end: Endpoint, message: Message) -> None:
+        """Sometimes repeat an old vote or confirmation, just when the receiver awaits a new one."""
+        if self.replay_rate and isinstance(message, REPLAYED_MESSAGES):
+            earlier = end.replayable.setdefault(type(message), [])
+            if earlier and self._random.random() < self.replay_rate:
+                self.count(f"replay: {type(message).__name__}")
+                self._enqueue(end.peer, self._random.choice(earlier[-4:]))
+            earlier.append(message)
 
     def _maybe_corrupt(self, message: Message) -> Message:
         """Sometimes flip a bit in a batch, like an error that the TCP checksum misses."""

@@ -2,8 +2,9 @@
 
 PURE.
 
-After the faults stop, the operator acts only in these states. From any other state the cluster must
-recover by itself, and no node is restarted. No entry may be lost because of the operator.
+After the faults stop, the operator acts only if the disks are in one of these states, whatever the
+nodes report. From any other state the cluster must recover by itself, and no node is restarted. No
+entry may be lost because of the operator.
 docs/internals/simulator.md gives the reason for each state.
 """
 
@@ -27,6 +28,8 @@ def keep_watching(world: World) -> None:
     """Look at the cluster periodically, but wait for hung disks, which may hold missing entries."""
 
     def look() -> None:
+        if not world.is_operator_watching:
+            return
         if not any(node.reader is not None and node.reader.hangs for node in world.nodes):
             (_help_voters if world.profile.has_failover else _help_fixed_master)(world)
         keep_watching(world)
@@ -38,20 +41,38 @@ def _help_fixed_master(world: World) -> None:
     master = world.master
     if not master.is_leading:
         return
-    damage, voter = master.core.state.damage, master.core.single_voter
-    has_lost_tail = bool(damage and damage[0].last_id is None) or bool(voter.incomplete_reason)
-    is_superseded = bool(voter.superseded_reason)
-    last_id = master.core.state.durable_head.last_id
+    log, voter = master.directory.log, master.core.single_voter
     donors = [node for node in world.secondaries if node.directory is not None]
+    is_incomplete = voter.incomplete_refusal() is not None
+    has_lost_tail = is_incomplete and _has_unprovable_end(world, donors)
+    is_superseded = bool(voter.superseded_reason) and _has_met_another_master(master, donors)
     intact_logs = [node.directory.log for node in donors if not node.directory.log.damage]
     highest = max(intact_logs, key=lambda log: log.durable.position, default=None)
-    if voter.incomplete_reason and highest is not None and highest.first_id > last_id + 1:
+    if is_incomplete and highest is not None and highest.first_id > log.durable.last_id + 1:
         world.count("operator: copy from before a trim")
         backups.restore_master(world, highest, donors)
     elif has_lost_tail or is_superseded:
         world.count(f"operator: {'lost tail' if has_lost_tail else 'superseded master'}")
         world.end_process(master, lost_power=False)
         world.restart_with_flags(master, takes_over=is_superseded, accepts_loss=has_lost_tail)
+
+
+def _has_unprovable_end(world: World, donors: list[SimNode]) -> bool:
+    """Whether the master's log may have been longer than any log that a secondary can supply."""
+    log, logs = world.master.directory.log, [node.directory.log for node in donors]
+    tails = [damage for damage in log.damage if damage.last_id is None]
+    possible_ids = [max(tail.first_id, tail.max_possibly_acked_id) for tail in tails]
+    possible_ids += [max(one.known_committed, one.last_valid_head.last_id) for one in logs]
+    return max(possible_ids, default=0) > max(one.durable.last_id for one in (log, *logs))
+
+
+def _has_met_another_master(master: SimNode, donors: list[SimNode]) -> bool:
+    """Whether a disk has an epoch that the master's process neither opened nor outranks."""
+    own, states = master.directory.state, [node.directory.state for node in (master, *donors)]
+    return any(
+        state.epoch >= own.epoch and state.epoch_owner != master.core.candidate_id
+        for state in states
+    )
 
 
 def _help_voters(world: World) -> None:
@@ -61,13 +82,13 @@ def _help_voters(world: World) -> None:
             _help_fixed_master(world)  # Before its first membership, a log has one voter.
         return
     survivor = max(with_log, key=_recency)
-    members = survivor.core.members or world.membership.committed
+    members = survivor.directory.log.members or world.membership.committed
     voter_ids = {world.first_master_id} if members is None else members.voters
     voters = [node for node in world.nodes if node.node_id in voter_ids and node.core]
-    intact = [node for node in voters if not node.core.state.has_lost_tail]
+    intact = [node for node in voters if not _has_lost_tail(node)]
     quorum = majority(len(voter_ids))
     is_unanimity_possible = len(voters) == len(voter_ids) and all(
-        _knows_voters(node) and node.core.voters == voter_ids for node in voters
+        _knows_voters(node) and _stored_voters(node) == voter_ids for node in voters
     )
     listed_urls = {member.peer_url for member in members.nodes} if members else set()
     moved = [node for node in voters if members and node.url not in listed_urls]
@@ -98,9 +119,9 @@ def _help_voters(world: World) -> None:
 
 def _has_only_copy_of_damage(world: World, node: SimNode) -> bool:
     """Whether no other disk has anything after the batch that precedes a node's damage."""
-    if not node.core.state.damage:
+    if not node.directory.log.damage:
         return False
-    before = node.core.state.damage[0].before
+    before = node.directory.log.damage[0].before
     for name, record in world.checker.nodes.items():
         view = record.view
         has_before = before.hash in view.hashes or before.last_id <= view.missing_id
@@ -110,8 +131,18 @@ def _has_only_copy_of_damage(world: World, node: SimNode) -> bool:
 
 
 def _recency(node: SimNode) -> tuple[int, int, int]:
-    head, members = node.core.state.durable_head, node.core.members
+    head, members = node.directory.log.last_valid_head, node.directory.log.members
     return head.epoch, head.last_id, members.sequence_number if members else 0
+
+
+def _has_lost_tail(node: SimNode) -> bool:
+    state, damage = node.directory.state, node.directory.log.damage
+    return state.is_loss_unsettled or any(one.last_id is None for one in damage)
+
+
+def _stored_voters(node: SimNode) -> frozenset[str]:
+    members = node.directory.log.members
+    return members.voters if members else frozenset()
 
 
 def _knows_voters(node: SimNode) -> bool:

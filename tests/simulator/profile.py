@@ -8,7 +8,7 @@ histories would look alike (swarm testing, Groce et al. 2012).
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from replog.core.write_concern import WriteConcern
@@ -91,6 +91,38 @@ UNCAPPED_ACTIONS: dict[str, float] = {
 }
 """Additional weights for histories that may destroy the last copy and check only safety."""
 
+ELECTION_ACTIONS: dict[str, float] = {
+    "append": 8.0,
+    "trim": 2.0,
+    "read": 3.0,
+    "send requests": 4.0,
+    "end all outages": 8.0,
+    "start rival campaigns": 5.0,
+    "transfer the leadership": 2.0,
+    "kill the master": 2.0,
+    "cut off": 3.0,
+    "delay messages": 3.0,
+    "hang disk": 1.0,
+    "ask a replaced master": 0.5,
+    "lose power everywhere": 0.5,
+    "suspend": 0.5,
+    "stop": 0.5,
+    "fill disk": 0.3,
+    "acquire a lease": 1.0,
+    "add a node": 1.0,
+}
+"""The weights in histories that are about elections."""
+
+ELECTION_LOSSES = {
+    "lose tail": 3.0,
+    "lose all tails": 1.0,
+    "corrupt a running node": 1.0,
+    "wipe": 0.5,
+}
+"""The faults that only some of those histories have, because a majority may then not suffice."""
+
+AMBUSH_MOMENTS = ("epoch", "vote", "transfer", "no-op", "rejoin", "membership")
+
 REQUIRED_ACTIONS = frozenset(
     {"append", "read", "restart", "resume", "free disk", "end all outages"}
 )
@@ -130,6 +162,8 @@ class Profile:
         window: The maximum number of bytes that a node reads for one message or `Fetch`.
         drift: How far a node's clock rate may differ from the simulator's, per mille.
         is_capped: Whether faults spare the last copy, so that all guarantees hold.
+        ambush_rates: For each kind of step, the probability that a fault follows at once.
+        replay_rate: The probability that an old vote or confirmation precedes a new one.
     """
 
     has_failover: bool
@@ -159,6 +193,8 @@ class Profile:
     window: int
     drift: int
     is_capped: bool
+    ambush_rates: dict[str, float] = field(default_factory=dict)
+    replay_rate: float = 0.0
 
 
 def draw_profile(
@@ -219,6 +255,25 @@ def draw_profile(
         window=random.choice((1, 1000, 100_000)),
         drift=random.choice((0, 0, 10)),
         is_capped=is_capped,
+    )
+
+
+def focus_on_elections(random: Random, profile: Profile) -> Profile:
+    """Return a variant of `profile` with many close elections, and few faults of the disks."""
+    weights = ELECTION_ACTIONS | (ELECTION_LOSSES if random.random() < 0.3 else {})
+    return replace(
+        profile,
+        spares=random.randint(0, NODES_MAX - 1 - profile.secondaries),
+        starts_after_bootstrap=True,
+        election_timeouts_s=(1.6,),
+        steps=random.randint(*STEPS_LONG),
+        actions={name: weight * random.choice((0.5, 1.0, 2.0)) for name, weight in weights.items()},
+        gap=(0, random.choice((500, 3000))),
+        tick=TICK_RANGES[1],
+        restart=(10, random.choice((300, seconds(1.0)))),
+        segment_bytes_max=random.choice((700, 1500)),
+        ambush_rates={moment: random.choice((0.0, 0.1, 0.4)) for moment in AMBUSH_MOMENTS},
+        replay_rate=random.choice((0.0, 0.5, 0.5)),
     )
 
 

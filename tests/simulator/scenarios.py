@@ -14,11 +14,11 @@ from replog.core.effects import AppendOutcome, Stored
 from replog.core.events import LeaderTransferRequested
 from replog.core.write_concern import WriteConcern
 from tests.simulator.clock import seconds
-from tests.simulator.history import describe_nodes
 from tests.simulator.invariants import SEGMENTS
 from tests.simulator.profile import quiet_profile
 from tests.simulator.rng import FastRandom
 from tests.simulator.shell import SimNode
+from tests.simulator.trace import describe_nodes
 from tests.simulator.world import World
 
 in_both_modes = pytest.mark.parametrize("has_failover", [True, False], ids=["failover", "fixed"])

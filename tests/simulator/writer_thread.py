@@ -46,7 +46,11 @@ RETRY_INTERVAL = seconds(WRITE_RETRY_INTERVAL_S)
 
 
 class SimWriter:
-    """The writer thread of one process, with its queue of disk jobs."""
+    """The writer thread of one process, with its queue of disk jobs.
+
+    Attributes:
+        hangs_until: The time until which no job makes progress.
+    """
 
     def __init__(self, node: SimNode, directory: DataDirectory) -> None:
         self._node = node
@@ -61,6 +65,7 @@ class SimWriter:
         self._marked_id = self._log.durable.last_id
         self._is_writing = False
         self._has_failed = False
+        self.hangs_until = 0
 
     @property
     def is_idle(self) -> bool:
@@ -84,6 +89,9 @@ class SimWriter:
     def _run_next_step(self) -> None:
         """Run the next step of the oldest job. No job runs after a failure."""
         if self._has_failed:
+            return
+        if (remaining := self.hangs_until - self._world.clock.now) > 0:
+            self._node.after(remaining, self._run_next_step)
             return
         try:
             wait = next(self._jobs[0])

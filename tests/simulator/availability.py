@@ -1,0 +1,143 @@
+"""Checks that a minority which is down, slow or stale keeps no majority from serving (P9).
+
+PURE.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from replog.core.effects import Stored
+from replog.core.events import DelayChanged, LeaderTransferRequested
+from replog.core.types import Tick
+from tests.simulator.clock import UNITS_PER_SECOND, seconds
+from tests.simulator.shell import SimNode
+from tests.simulator.trace import describe_nodes
+from tests.simulator.violation import raise_violation
+from tests.simulator.world import World
+
+COMMIT_TIME_MAX = seconds(0.1)
+TRANSFER_TIME_MAX = seconds(1.5)
+"""A master gives up a transfer after 1 s."""
+FAILOVER_TIME_MAX = seconds(4.0)
+"""How long an election may take after the longest election timeout has passed."""
+RECOVERY_TIME_MAX = seconds(30.0)
+
+
+def check_majority_recovers(world: World) -> None:
+    """Stop the faults, but keep the largest minority down that the disks can do without."""
+    down: list[SimNode] = []
+    for node in world.random.sample(world.nodes, len(world.nodes)):
+        if _has_majority_without(world, [*down, node]):
+            down.append(node)
+    if down:
+        world.count("availability: recovery without a minority")
+        _keep_down(world, down)
+        world.stop_faults()
+        _require_append(world, RECOVERY_TIME_MAX, f"without {[node.name for node in down]}")
+        world.kept_down.clear()
+
+
+def _has_majority_without(world: World, down: list[SimNode]) -> bool:
+    """Whether the other nodes have whole logs, and are a majority whichever membership prevails."""
+    if world.membership.committed is None or any(n.disk_changed_at >= 0 for n in world.nodes):
+        return False
+    up = {node.node_id for node in world.membership.nodes if node not in down}
+    return all(2 * len(up & voters) > len(voters) for voters in world.membership.possible_voters)
+
+
+def check_availability(world: World) -> None:
+    """Disturb a cluster that has recovered. Its disks and its network are fast from now on."""
+    fast = dict.fromkeys(("latency", "write", "sync", "event", "read"), (1, 10))
+    world.profile = replace(world.profile, **fast)
+    world.network.latency = world.profile.latency
+    for node in world.nodes:
+        world.delays[node.name] = Tick(0)
+        node.deliver(DelayChanged(Tick(0)))
+        if node.reader is not None:
+            node.reader.hangs_until = 0
+    world.is_operator_watching = False
+    world.run_for(seconds(2.5))  # The longest pause between two dials is 2 s.
+    voters = [world.membership.node_of(one) for one in sorted(world.membership.committed.voters)]
+    followers = [node for node in voters if node is not world.master]
+    minority = world.random.sample(followers, len(followers) // 2)
+    if minority and not world.profile.ambush_rates:
+        _check_failover(world, minority)
+    elif minority:
+        _check_disturbed_minority(world, minority)
+        _check_failed_transfer(world, minority[0])
+        _check_failover(world, minority)
+
+
+def _check_disturbed_minority(world: World, minority: list[SimNode]) -> None:
+    master, random = world.master, world.random
+    epoch, duration = master.core.epoch, random.randint(0, seconds(6.0))
+    for node in minority:
+        fault = random.choice(("kill", "suspend", "hang disk", "fill disk", "deafen", "isolate"))
+        world.count(f"availability: {fault}")
+        world.add_trace(node, f"* {fault}")
+        match fault:
+            case "kill":
+                _keep_down(world, [node])
+            case "suspend":
+                node.suspend()
+            case "hang disk":
+                node.writer.hangs_until = world.clock.now + duration
+            case "fill disk":
+                node.disk.is_full = True
+            case _:
+                world.network.pause(master.name, node.name)
+                for other in world.nodes if fault == "isolate" else ():
+                    world.network.pause(node.name, other.name)
+    world.clock.after(duration, world.kept_down.clear)
+    world.clock.after(duration, world.end_outages)
+    is_idle, end = random.random() < 0.3, world.clock.now + duration + seconds(2.5)
+    while world.clock.now < end:
+        world.run_for(end - world.clock.now if is_idle else seconds(1.0))
+        _require_append(world, COMMIT_TIME_MAX, "while a minority is disturbed")
+    if not master.is_leading or master.core.epoch != epoch:
+        raise_violation("P9", f"a minority deposed {master.name}{describe_nodes(world)}")
+
+
+def _check_failed_transfer(world: World, transferee: SimNode) -> None:
+    world.add_trace(transferee, "* hears nothing of a transfer")
+    master = world.master
+    world.network.pause(master.name, transferee.name)
+    master.deliver(LeaderTransferRequested(transferee.node_id))
+    _require_append(world, TRANSFER_TIME_MAX, "after a failed transfer")
+    world.network.drop_messages_to(transferee)
+    world.network.cut(master, transferee)
+
+
+def _check_failover(world: World, minority: list[SimNode]) -> None:
+    """Lose the master for good. The rest of the minority is down too, and one voter is stale."""
+    stale, *down = minority
+    world.network.pause(world.master.name, stale.name)
+    _require_append(world, COMMIT_TIME_MAX + seconds(1.0), "without a stale voter")
+    world.network.drop_messages_to(stale)
+    _keep_down(world, [world.master, *down])
+    world.network.resume()
+    world.count("availability: failover")
+    timeout = seconds(1.2 * max(world.election_timeouts_s.values()))
+    _require_append(world, timeout + FAILOVER_TIME_MAX, "after the loss of the master")
+
+
+def _keep_down(world: World, nodes: list[SimNode]) -> None:
+    world.kept_down.update(nodes)
+    for node in nodes:
+        world.end_process(node, lost_power=world.random.random() < 0.5)
+
+
+def _require_append(world: World, limit: int, circumstance: str) -> None:
+    """Check that a client gets an append stored in time. It retries five times a second."""
+    deadline, appends = world.clock.now + limit, []
+    while (remaining := deadline - world.clock.now) > 0:
+        if world.is_serving or not appends:
+            appends.append(world.clients.append(concern="majority"))
+        if world.clock.wait_for(
+            lambda: appends[-1] and isinstance(appends[-1].outcome, Stored),
+            within=min(remaining, seconds(0.2 if not world.is_serving else 2.0)),
+        ):
+            return
+    problem = f"no append succeeds within {limit / UNITS_PER_SECOND} s {circumstance}"
+    raise_violation("P9", problem + describe_nodes(world))

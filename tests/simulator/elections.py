@@ -1,0 +1,131 @@
+"""The faults of histories that are about elections.
+
+PURE.
+
+A fault at a random time rarely hits the few milliseconds in which a rule matters. These histories
+therefore also *ambush* a node right after it has voted, won or changed the membership.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from replog.core.effects import Effect, Persist, Send, StoreEpoch
+from replog.core.events import LeaderTransferRequested
+from replog.core.messages import StreamStart, TimeoutNow, VoteResponse
+from tests.simulator.actions import trim
+from tests.simulator.clock import seconds
+
+if TYPE_CHECKING:
+    from tests.simulator.shell import SimNode
+    from tests.simulator.world import World
+
+
+def ambush(world: World, node: SimNode, effects: list[Effect]) -> None:
+    """Sometimes follow a step with a fault, and with requests that arrive during that fault."""
+    rates, random = world.profile.ambush_rates, world.random
+    for moment in map(_moment, effects):
+        if moment in rates and random.random() < rates[moment]:
+            world.count(f"ambush: {moment}")
+            for action in (random.choice(AMBUSHES), send_requests, send_requests):
+                delay = random.randint(0, 500 if action is send_requests else 3)
+                world.clock.after(delay, partial(_act_unless_over, action, world, node))
+            return
+
+
+def _act_unless_over(action, world: World, node: SimNode) -> None:
+    if not world.have_faults_stopped:
+        world.add_trace(node, f"* {action.__name__}")
+        action(world, node)
+
+
+def _moment(effect: Effect) -> str | None:
+    match effect:
+        case StoreEpoch():
+            return "epoch"
+        case Send(_, VoteResponse(is_granted=True, is_pre_vote=False)):
+            return "vote"
+        case Send(_, TimeoutNow()):
+            return "transfer"
+        case Send(_, StreamStart()):
+            return "rejoin"
+        case Persist(messages=(), members=members):
+            return "membership" if members else "no-op"
+    return None
+
+
+def _duration(world: World) -> int:
+    return world.random.randint(0, seconds(world.random.choice((0.3, 1.5, 4.0))))
+
+
+def _others(world: World, node: SimNode) -> list[SimNode]:
+    return [other for other in world.nodes if other is not node]
+
+
+def restart_at_once(world: World, node: SimNode) -> None:
+    world.end_process(node, lost_power=world.random.random() < 0.5)
+    world.start_later(node, within=100)
+
+
+def delay_messages(world: World, node: SimNode) -> None:
+    """Hold most of what a node sends or receives, on each link for a different time."""
+    for other in _others(world, node):
+        for pair in ((node.name, other.name), (other.name, node.name)):
+            if world.random.random() < 0.5:
+                world.network.pause_for(_duration(world), *pair)
+
+
+def hang_disk(world: World, node: SimNode) -> None:
+    if node.writer is not None:
+        node.writer.hangs_until = world.clock.now + _duration(world)
+
+
+def hang_other_disks(world: World, node: SimNode) -> None:
+    for other in _others(world, node):
+        hang_disk(world, other)
+
+
+def cut_off(world: World, node: SimNode) -> None:
+    """Break a node's links. A master goes on to store entries that no other node has."""
+    duration = _duration(world)
+    for other in _others(world, node):
+        world.network.cut(node, other)
+        world.network.pause_for(duration, node.name, other.name)
+        world.network.pause_for(duration, other.name, node.name)
+    world.clients.append(concern="majority", entries=3, node=node)
+
+
+def start_rival_campaigns(world: World, _: SimNode) -> None:
+    """Transfer the leadership to several nodes at once, which then campaign in one epoch."""
+    master = world.master
+    for node in world.random.sample(world.secondaries, 2):
+        event = LeaderTransferRequested(node.node_id)
+        world.deliver_soon(master, partial(master.deliver, event))
+
+
+def send_requests(world: World, node: SimNode) -> None:
+    """Ask for what a master must not do too early: reads, a trim or a membership change."""
+    random = world.random
+    for reader in random.sample(world.nodes, 2):
+        world.clients.read(reader, is_linearizable=True, timeout=300)
+    match random.randrange(6):
+        case 0:
+            world.membership.add()
+        case 1:
+            world.membership.remove(random.choice(world.nodes))
+        case 2 | 3:
+            trim(world, world.checker.committed_id)
+        case 4:
+            world.clients.append(concern="majority", expect=0, node=node)
+
+
+AMBUSHES = (restart_at_once, delay_messages, hang_disk, hang_other_disks, cut_off)
+HANDLERS = {
+    "cut off": cut_off,
+    "delay messages": delay_messages,
+    "hang disk": hang_disk,
+    "start rival campaigns": start_rival_campaigns,
+    "send requests": send_requests,
+    "kill the master": lambda world, node: restart_at_once(world, world.master),
+}
