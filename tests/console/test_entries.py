@@ -16,9 +16,9 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from replog import Client
+from tests.console.empty_searches import EMPTY_SEARCHES
 from tests.console.page import Console, assert_accessible, assert_fits
 from tests.support.cluster import MASTER, S1, ProcessCluster, call, clean_environment, replog
-from tests.support.empty_searches import EMPTY_SEARCHES
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.old_log import OldLog
 from tests.support.tools import needs

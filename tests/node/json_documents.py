@@ -1,8 +1,6 @@
-"""Random JSON messages in every spelling, with the conditions that their fields meet."""
+"""Random JSON messages in every spelling."""
 
 import json
-
-from replog.storage.reading.json_search import FieldCondition
 
 PIECES = (
     *("a", "b", "n", "u0041", "42", "0", "by", ".", ":", ",", " ", "[", "}", '"', "\\", "/"),
@@ -15,9 +13,9 @@ def random_text(random):
     return "".join(random.choices(PIECES, k=random.randrange(4)))
 
 
-def random_message(random, fields):
-    """Return a message, which is usually JSON. Add a condition to `fields` for each value."""
-    document, text = _value(random, [], fields), random_text(random)
+def random_message(random):
+    """Return a message, which is usually JSON."""
+    document, text = _value(random, 0), random_text(random)
     return random.choice([*[document] * 8, text, f"[{text}", document[:-1], '["\\ud83d",42]'])
 
 
@@ -32,25 +30,23 @@ def _string(random, value):
     return f'"{"".join(map(character, value))}"'
 
 
-def _value(random, path, fields):
+def _value(random, depth):
     def space():
         return random.choice(["", "", " ", "\n\t", "\r\n"])
 
-    kinds = ["object", "array"] * (len(path) < 3) + ["literal", "string", "string"] * bool(path)
+    kinds = ["object", "array"] * (depth < 3) + ["literal", "string", "string"] * bool(depth)
     kind = random.choice(kinds)
     if kind == "object":
         keys = [random_text(random) for _ in range(random.randrange(4))]
         members = (
-            f"{space()}{_string(random, key)}{space()}:{_value(random, [*path, key], fields)}"
+            f"{space()}{_string(random, key)}{space()}:{_value(random, depth + 1)}"
             for key in keys + keys[: random.randrange(2)]  # A key may occur twice.
         )
         body = f"{{{','.join(members)}}}"
-    elif kind == "array":  # A path may name an element's index, or leave it out.
-        steps = [random.choice([str(index), None]) for index in range(random.randrange(4))]
-        body = f"[{','.join(_value(random, [*path, step], fields) for step in steps)}]"
+    elif kind == "array":
+        body = f"[{','.join(_value(random, depth + 1) for _ in range(random.randrange(4)))}]"
+    elif kind == "literal":
+        body = random.choice([str(random.randrange(-99, 99)), random.choice(LITERALS)])
     else:
-        literal = random.choice([str(random.randrange(-99, 99)), random.choice(LITERALS)])
-        value = literal if kind == "literal" else random_text(random)
-        body = literal if kind == "literal" else _string(random, value)
-        fields.append(FieldCondition(".".join(key for key in path if key is not None), value))
+        body = _string(random, random_text(random))
     return space() + body + space()

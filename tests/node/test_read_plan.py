@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from replog.client.pagination import matches_topic
+from replog.http.routes.read.conditions import parse_conditions
 from replog.node import search as node_search
 from replog.node import topics as node_topics
 from replog.node.read_plan import ReadPlan, Selection
@@ -17,11 +18,11 @@ from replog.node.topics import TopicReader
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.entry_metadata import MetadataFields
 from replog.storage.reading import field_index, field_table, metadata_reader
-from replog.storage.reading.json_search import FieldCondition, has_fields
 from replog.storage.reading.search import SearchFilter
 from replog.storage.reading.topic_index import IndexBehindError
-from tests.node.json_documents import random_message, random_text
+from tests.node.json_documents import random_message
 from tests.storage.logs import append, build_field_index, open_log
+from tests.support.conditions import as_field_condition, random_condition
 from tests.support.variants import slow_except
 
 
@@ -102,12 +103,11 @@ class RandomLog:
     """Fills a log with random messages, and compares searches with decoding all of them."""
 
     def __init__(self, log, random):
-        self.log, self.random, self.entries, self.fields = log, random, [], []
+        self.log, self.random, self.entries = log, random, []
         for _ in range(120):
             ids = range(start := len(self.entries) + 1, start + random.choice([1, 1, 2, 9]))
             batch = [
-                (one, random_message(random, self.fields), *map(random.choice, (AUTHORS, TOPICS)))
-                for one in ids
+                (one, random_message(random), *map(random.choice, (AUTHORS, TOPICS))) for one in ids
             ]
             authors, topics = tuple((one, by) for one, _, by, _ in batch), {}
             for one, _, _, topic in batch:
@@ -120,24 +120,23 @@ class RandomLog:
         self.sources = sources_of(log)
 
     def _search(self):
-        random = self.random
-        where = tuple(random.choices(self.fields, k=random.choice([0, 1, 1, 1, 1, 2])))
-        if where and random.random() < 0.2:
-            where = (FieldCondition(where[0].path, random_text(random), where[0].value),)
-        has_author = not where or random.random() < 0.2
-        return SearchFilter(random.choice(AUTHORS[-7:-1]) if has_author else None, where=where)
+        """Return a search, and its conditions."""
+        random, messages = self.random, [entry[1] for entry in self.entries]
+        where = [random_condition(random, messages) for _ in range(random.choice([0, 1, 1, 1, 2]))]
+        author = random.choice(AUTHORS[-7:-1]) if not where or random.random() < 0.2 else None
+        return SearchFilter(author, where=tuple(map(as_field_condition, where))), where
 
     async def check_searches(self, count):
         """Return the number of matches."""
         random, total = self.random, 0
         for _ in range(count):
-            search, topic_filter = self._search(), random.choice(TOPIC_FILTERS)
+            (search, where), topic_filter = self._search(), random.choice(TOPIC_FILTERS)
             ids = range(1, len(self.entries) + 1)
             first, last = random.choice([(1, ids[-1]), sorted(random.sample(ids, 2))])
             expected = [
                 {"id": one, "message": message}
                 for one, message, by, topic in self.entries[first - 1 : last]
-                if search.by in {None, by} and has_fields(message, search.where)
+                if search.by in {None, by} and all(each.holds_for(message) for each in where)
                 if topic_filter in {None, "*"} or (topic and matches_topic(topic_filter, topic))
             ]
             selection = Selection(topic_filter, MetadataFields(), search)
@@ -191,8 +190,16 @@ def shrink_limits(monkeypatch, random):
 async def test_search_with_the_field_index_finds_what_decoding_finds(log, monkeypatch, seed):
     shrink_limits(monkeypatch, random := Random(seed))
     monkeypatch.setattr(log, "check_candidates", Mock(wraps=log.check_candidates))
-    assert await RandomLog(log, random).check_searches(80) > 50
+    assert await RandomLog(log, random).check_searches(100) > 50
     assert log.check_candidates.call_count > 50
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
+async def test_search_without_the_field_index_finds_what_decoding_finds(log, monkeypatch, seed):
+    shrink_limits(monkeypatch, random := Random(seed))
+    random_log, log.fields.is_enabled = RandomLog(log, random), False
+    assert await random_log.check_searches(60) > 50
 
 
 @pytest.mark.parametrize("seed", slow_except(range(3), 0))
@@ -217,7 +224,14 @@ async def test_missing_torn_corrupt_or_stale_files_change_no_result(
 @pytest.mark.parametrize("topic", [None, "*", "user", "us*"])
 @pytest.mark.parametrize("bounds", [{}, {"last_count": 3}, {"limit": 9, "within_s": 3600}])
 @pytest.mark.parametrize(
-    "search", [SearchFilter(where=(FieldCondition("user.id", "7"),)), SearchFilter(by="user-7")]
+    "search",
+    [
+        SearchFilter(by="user-7"),
+        *(
+            SearchFilter(where=parse_conditions(where.split(), is_literal=False))
+            for where in ("user.id=7", "user.id|=7 user.id|=77", "user.id=7 user.id<9 a!=1")
+        ),
+    ],
 )
 async def test_search_scans_only_the_open_segment(log, monkeypatch, topic, bounds, search):
     for one in range(1, 151):

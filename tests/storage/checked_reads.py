@@ -5,7 +5,7 @@ from functools import cache
 from replog.core.errors import DamagedLogError
 from replog.core.types import GENESIS
 from replog.storage.format.entry_metadata import MERKLE_LEAF_FIELDS
-from replog.storage.reading.json_search import FieldCondition
+from replog.storage.reading.field_conditions import FieldCondition
 from replog.storage.reading.search import SearchFilter
 from tests.storage.logs import (
     TIME_MS,

@@ -7,7 +7,7 @@ run               runs one node or a local cluster
 provisioning      the parts of `replog init`, `replog join` and `replog template`
 output            common options, tables and exit codes
 positions         parses times, and positions in the log
-search_hints      explains why a search found nothing
+filters           the option `--where`, and the checks of search options
 terminal          escapes control characters and masks credentials in all output
 node_client       the endpoints that the user gave, and the Python client wrapped for commands
 node_reports      the types of the responses that only commands read

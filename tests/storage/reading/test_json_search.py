@@ -5,15 +5,17 @@ from random import Random
 
 import pytest
 
+from replog.http.routes.read.conditions import parse_conditions
 from replog.storage.files import PosixFilesystem
 from replog.storage.reading import search
-from replog.storage.reading.json_search import FieldCondition
+from replog.storage.reading.field_conditions import FieldCondition
 from replog.storage.reading.search import SearchFilter
 from tests.storage.logs import append, open_log
+from tests.support.conditions import as_field_condition, random_condition
 from tests.support.variants import slow_except
 
 WORDS = ("42", "a", "Mü", "ß", "ss", "K", "\u212a", "😀", "𐐀", "/", "\\", '"', "\n", "u00", " ", "")
-KEYS = ("a", "b", "a.b", "ü", "")
+KEYS = ("a", "b", "a.b", "ü", "", "0", "ba", '":')
 SCALARS = ("42", "421", "-42", "42.0", "4e2", "true", "false", "null")
 
 
@@ -60,25 +62,22 @@ def write(random, value):
     return before + text + after
 
 
-def leaves(value, path=()):
+def texts_of(value):
     if isinstance(value, str):
-        yield path, str(value)
-    elif isinstance(value, list):
-        for child in value:
-            yield from leaves(child, path)
+        yield value
     else:
-        for key, child in value:
-            yield None, key
-            yield from leaves(child, (*path, key))
+        for child in value:
+            yield from texts_of(child)
 
 
-def is_match(message, document, wanted):
+def has_text(message, document, wanted):
     fold = str.casefold if wanted.ignores_case else str
-    texts = [message, *(text for _, text in leaves(document))]
-    fields = {FieldCondition(".".join(path), text) for path, text in leaves(document) if path}
-    return any(fold(wanted.contains or "") in fold(text) for text in texts) and fields >= {
-        *wanted.where
-    }
+    texts = [message, *texts_of(document)]
+    return any(fold(wanted.contains or "") in fold(text) for text in texts)
+
+
+def where(*texts):
+    return SearchFilter(where=parse_conditions(texts, is_literal=False))
 
 
 def found_ids(log, wanted, *, is_yielding=False):
@@ -109,17 +108,49 @@ def test_scan_agrees_with_a_brute_force_filter(log, monkeypatch, seed):
         entries.append((message.rstrip()[:-1], []) if is_cut else (message, document))
     for start in range(0, len(entries), 30):
         append(log, *(message for message, _ in entries[start : start + 30]))
-    match_count = 0
-    for _ in range(120):
-        sample = [*leaves(random.choice(entries)[1])]
-        fields = [FieldCondition(".".join(path), text) for path, text in sample if path]
-        where = random.sample(fields, min(len(fields), random.randrange(3)))
-        text = None if where and random.random() < 0.7 else random_text(random) or "ü"
-        wanted = SearchFilter(None, text, random.random() < 0.5, tuple(where))
-        expected = [id_ for id_, entry in enumerate(entries, 1) if is_match(*entry, wanted)]
+    match_count, messages = 0, [message for message, _ in entries]
+    for _ in range(200):
+        conditions = [
+            random_condition(random, messages) for _ in range(random.choice([0, 1, 1, 2]))
+        ]
+        text = None if conditions and random.random() < 0.8 else random_text(random) or "ü"
+        fields = tuple(map(as_field_condition, conditions))
+        wanted = SearchFilter(None, text, random.random() < 0.5, fields)
+        expected = [
+            id_
+            for id_, (message, document) in enumerate(entries, 1)
+            if all(one.holds_for(message) for one in conditions)
+            and has_text(message, document, wanted)
+        ]
         assert found_ids(log, wanted, is_yielding=random.random() < 0.5) == expected, wanted
         match_count += len(expected)
     assert match_count > 200
+
+
+@pytest.mark.parametrize(
+    ("conditions", "matching", "others"),
+    [
+        ("n>=100 n<=100", '100 100.0 1e2 "100" "0100" [99,101]', '100.00000000000000001 "100kg"'),
+        ("n>9007199254740992", "9007199254740993 1e99999999999999999999", "9007199254740992.0"),
+        ("n>0", "1e-99999999999999999999", '-0 0e99999999999999999999 "NaN" "1_0" "٣" true null'),
+        ("n<2026-02-01", '"2026-01-31T23:59Z" ""', '"2026-02-01" "2026-02-01T00:00Z" {} []'),
+        ("n>\uffff", '"😀" "\\ud83d\\ude00"', '"z"'),
+        ("n>a", '"b" "null"', "null true false"),
+        ("n^=", '0 "" false "null" [1] {"a":1}', "null [] [null] {}"),
+        ('n^=""', "0", "null"),
+        ("n^=4", '4 404 "4x" [1,[42]]', '-4 14 {"4":4}'),
+        ("n^=nu", '"null"', "null"),
+        ("n!=1", '2 1.0 null [] {"n":1} not-json', '1 "1" [1,2] 2,"n":1'),
+        ("n!='a' n!==b", '"c"', '"a" "b" "=b"'),
+        ("n|=1 n|=null n|='a'", '1 null "a" [2,1]', "2 []"),
+    ],
+)
+def test_operator_matches_the_values_that_the_manual_says(log, conditions, matching, others):
+    values = [*matching.split(), *others.split()]
+    append(log, *(f'{{"n":{value}}}' for value in values))
+    assert [
+        values[id_ - 1] for id_ in found_ids(log, where(*conditions.split()))
+    ] == matching.split()
 
 
 def test_only_an_object_or_array_is_decoded(log):
@@ -150,12 +181,12 @@ def test_text_with_many_different_characters_is_found(log):
     [
         SearchFilter(contains="Müller"),
         SearchFilter(contains="müLLER", ignores_case=True),
-        SearchFilter(where=(FieldCondition("id", "57"),)),
+        *(where(text) for text in ("id=57", "id<58", "name^=Mü", "note^=")),
     ],
 )
 def test_lines_with_other_escapes_or_longer_numbers_are_not_decoded(log, monkeypatch, wanted):
     others = [json.dumps({"id": 570 + n, "at": "10:57:07", "name": "Zürich"}) for n in range(50)]
-    append(log, *others, json.dumps({"id": 57, "name": "Müller"}))
+    append(log, *others, json.dumps({"id": 57, "name": "Müller", "note": 1}))
     decoded, decode = [], search._decode_entries
     monkeypatch.setattr(
         search, "_decode_entries", lambda lines: decoded.append(lines) or decode(lines)

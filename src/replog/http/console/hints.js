@@ -1,8 +1,7 @@
 // Explains a search that found nothing, and suggests another.
 //
 // The hints depend only on the filters, because testing a guess could scan the whole log again.
-// `replog get` has the same rules in `search_hints.py`, and `tests/support/empty_searches.py` tests
-// both. A hint has a `reason`, and may have a `replacement` for its filter.
+// A hint has a `reason`, and may have a `replacement` for its filter.
 
 import { createElement, escapeControls } from './cluster.js'
 import { linkTo } from './address.js'

@@ -16,7 +16,7 @@ from functools import partial
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from replog.storage.reading.json_search import FieldCondition
+from replog.storage.reading.field_conditions import FieldCondition, Operator
 
 if TYPE_CHECKING:
     from replog.storage.segments import Segment
@@ -97,7 +97,8 @@ def search_terms(where: Sequence[FieldCondition], author: str | None) -> list[Te
     choices = [] if author is None else [[f"by:{author}"]]
     for condition in where:
         # A key can contain dots, so it may be any suffix of the path. An array element has no key.
-        if len(keys := condition.path.split(".")) <= PATH_KEYS_MAX:
+        keys = condition.path.split(".")
+        if condition.operator is Operator.EQUAL and len(keys) <= PATH_KEYS_MAX:
             prefixes = ["", *(".".join(keys[start:]) + ":" for start in range(len(keys)))]
             choices.append([prefix + value for prefix in prefixes for value in condition.values])
     longest = (

@@ -12,17 +12,13 @@ from __future__ import annotations
 import json
 import re
 from collections import defaultdict, deque
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache, lru_cache, partial
 from itertools import takewhile
-from typing import Final, NoReturn, TypeAlias
+from typing import Final, NoReturn
 
 from replog.storage.format.lines import encode_message
-
-_Value: TypeAlias = "tuple[tuple[str, _Value], ...] | list[_Value] | str | bool | None"
-"""A decoded value. An object is a tuple of pairs, because a key can occur twice, and a number is
-the text that the sender wrote."""
+from replog.storage.reading.field_conditions import KEYWORDS, FieldCondition, JsonValue, Operator
 
 ESCAPE_BRANCHES_MAX: Final = 16
 """An escape pattern with more alternatives would be slower than decoding every escaped line."""
@@ -30,33 +26,15 @@ ESCAPE_BRANCHES_MAX: Final = 16
 _CASED_CODE_POINTS: Final = range(0x20000)
 """No character beyond the first two Unicode planes has a case."""
 
-_KEYWORDS: Final[Mapping[bool | None, str]] = {True: "true", False: "false", None: "null"}
+_KEYWORD_BY_TOKEN: Final = {text.encode(): value for value, text in KEYWORDS.items()}
+_AFTER_KEY_PATTERN: Final = rb'\\"(?=(?: |\\[nrt])*+:(?: |\\[nrt])*+(\\"[^\\]*+(?=\\")|[-+.\w]*+))'
+"""Captures a scalar without escapes, including a string's opening quote, or else nothing."""
 _UNQUOTED_VALUE_PATTERN: Final = re.compile(r"true|false|null|-?[0-9][-+.0-9eE]*")
 _STRING_OR_BRACKET_PATTERN: Final = re.compile(
     r'"(?:[^"\\]++|\\.)*+"?|(?P<open>[\[{])|(?P<close>[\]}])'
 )
 _SHORT_ESCAPES: Final = dict(zip('"\\/\b\f\n\r\t', "\\\\/bfnrt", strict=True))
 """The stored byte that follows the two backslashes of each character's short escape."""
-
-
-@dataclass(frozen=True, slots=True)
-class FieldCondition:
-    """A JSON message must have a field at `path` that equals `value`.
-
-    Attributes:
-        path: keys joined by dots. A key can itself contain dots, and any element of an array on
-            the path can match. A number also selects the element with that index.
-        value: the text of a string, or a number, `true`, `false` or `null` as it is written.
-        alternative: another value that matches too.
-    """
-
-    path: str
-    value: str
-    alternative: str | None = None
-
-    @property
-    def values(self) -> tuple[str, ...]:
-        return (self.value,) if self.alternative is None else (self.value, self.alternative)
 
 
 def _refuse_constant(name: str) -> NoReturn:
@@ -70,11 +48,11 @@ _new_decoder: Final = partial(
 _DECODER: Final = _new_decoder(parse_constant=_refuse_constant)
 
 
-def _decode(message: str) -> _Value:
+def _decode(message: str) -> JsonValue:
     """Return the object or array in `message`, or an empty array if it is anything else."""
     try:
         try:
-            document: _Value = _DECODER.decode(message)
+            document: JsonValue = _DECODER.decode(message)
         except RecursionError:  # One deeply nested field must not hide a record from searches.
             document = _decode_without_recursion(message)
     except ValueError:
@@ -82,23 +60,23 @@ def _decode(message: str) -> _Value:
     return document if isinstance(document, tuple | list) else []
 
 
-def _decode_without_recursion(message: str) -> _Value:
+def _decode_without_recursion(message: str) -> JsonValue:
     """Decode JSON of any depth, slowly. Raises: ValueError.
 
     Each container is decoded when it closes, with `NaN` in the place of each container inside it.
     """
-    unclaimed = deque[_Value]()
+    unclaimed = deque[JsonValue]()
     decoder = _new_decoder(
         parse_constant=lambda name: unclaimed.popleft() if unclaimed else _refuse_constant(name)
     )
 
-    def decode(pieces: list[str], children: list[_Value]) -> _Value:
+    def decode(pieces: list[str], children: list[JsonValue]) -> JsonValue:
         unclaimed.extend(children)
-        value: _Value = decoder.decode("NaN".join(pieces))
+        value: JsonValue = decoder.decode("NaN".join(pieces))
         return value
 
-    parents = list[tuple[list[str], list[_Value]]]()
-    pieces, children, start = list[str](), list[_Value](), 0
+    parents = list[tuple[list[str], list[JsonValue]]]()
+    pieces, children, start = list[str](), list[JsonValue](), 0
     for match in _STRING_OR_BRACKET_PATTERN.finditer(message):
         if match["open"]:
             pieces.append(message[start : match.start()])
@@ -131,10 +109,13 @@ def has_text(message: str, text: str, *, ignores_case: bool) -> bool:
 
 def has_fields(message: str, conditions: Iterable[FieldCondition]) -> bool:
     document = _decode(message)
-    return all(_has_field(document, condition) for condition in conditions)
+    return all(
+        _has_field(document, condition) != (condition.operator is Operator.NOT_EQUAL)
+        for condition in conditions
+    )
 
 
-def _has_field(document: _Value, condition: FieldCondition) -> bool:
+def _has_field(document: JsonValue, condition: FieldCondition) -> bool:
     pending = [(document, f"{condition.path}.")]  # Each key that is still to be found ends in ".".
     while pending:
         value, path = pending.pop()
@@ -143,27 +124,47 @@ def _has_field(document: _Value, condition: FieldCondition) -> bool:
             index, _, rest = path.partition(".")
             if index.isdecimal() and int(index) < len(value):
                 pending.append((value[int(index)], rest))
+        elif not path:
+            if condition.test(value):
+                return True
         elif isinstance(value, tuple):
             for key, child in value:
                 if path.startswith(key) and path.startswith(".", len(key)):
                     pending.append((child, path[len(key) + 1 :]))
-        elif (
-            not path and (value if isinstance(value, str) else _KEYWORDS[value]) in condition.values
-        ):
-            return True
     return False
 
 
 # --- patterns for stored lines ----------------------------------------------------------------
 
 
-def value_pattern(value: str) -> re.Pattern[bytes]:
-    """Return a pattern for a whole JSON value that equals `value` and has no escapes."""
+def value_pattern(value: str, operator: Operator) -> re.Pattern[bytes]:
+    """Return a pattern for a JSON value that equals or starts with `value`, without escapes."""
     text = re.escape(encode_message(value)[1:-1])
     # `re` is fast only if a pattern starts with a literal, so it looks behind afterwards.
-    if _UNQUOTED_VALUE_PATTERN.fullmatch(value):  # "nrt" are the ends of escaped white space.
-        return re.compile(rb'%b(?<=["\[:, nrt]%b)[\\,\]} ]' % (text, text))
+    start = rb'%b(?<=["\[:, nrt]%b)' % (text, text)  # "nrt" are the ends of escaped white space.
+    if operator is Operator.PREFIX:
+        return re.compile(start)
+    if _UNQUOTED_VALUE_PATTERN.fullmatch(value):
+        return re.compile(start + rb"[\\,\]} ]")
     return re.compile(rb'%b\\"(?<="%b\\")' % (text, text))
+
+
+def member_test(key: str, condition: FieldCondition) -> Callable[[bytes], bool]:
+    """Return a test of whether a line may have a member whose value passes `condition.test`.
+
+    It considers every key that ends with `key` without escapes, at any depth. A dotted or a
+    duplicate key therefore cannot hide a match.
+    """
+    find_tokens = re.compile(re.escape(encode_message(key)[1:-1]) + _AFTER_KEY_PATTERN).findall
+    test = condition.test
+
+    def may_match(line: bytes) -> bool:
+        for token in find_tokens(line):
+            if not token or test(_KEYWORD_BY_TOKEN.get(token, token.removeprefix(b'\\"').decode())):
+                return True
+        return False
+
+    return may_match
 
 
 @lru_cache(maxsize=256)

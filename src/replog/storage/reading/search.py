@@ -13,7 +13,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import partial, reduce
 from io import BytesIO
 from itertools import compress, repeat
 from operator import contains, itemgetter, not_
@@ -26,11 +26,12 @@ from replog.core.types import EntryId
 from replog.storage.format.entry_metadata import MetadataFields, encode_author_field
 from replog.storage.format.lines import ENTRY_END, ENTRY_PREFIX, encode_message, entry_prefix
 from replog.storage.format.trailers import match_author
+from replog.storage.reading.field_conditions import RANGE_OPERATORS, FieldCondition, Operator
 from replog.storage.reading.json_search import (
-    FieldCondition,
     escape_patterns,
     has_fields,
     has_text,
+    member_test,
     value_pattern,
 )
 from replog.storage.reading.lookup import batches_at, parse_errors_as_damage
@@ -58,8 +59,13 @@ SHORT_LINE_BYTES: Final = 64
 DECODED_BYTES_PER_YIELD: Final = 8 * 1024
 """A scan releases the GIL after decoding this much JSON, which takes about 0.3 ms."""
 
+TESTED_BYTES_PER_YIELD: Final = 64 * 1024
+"""The same for the first pass of a range or a prefix, which does not decode the lines."""
+
 PLAIN_WORDS_MAX: Final = 3
 """The number of words of a search text that rule out escaped lines before they are decoded."""
+
+_MEMBER_OPERATORS: Final = {Operator.PREFIX, *RANGE_OPERATORS}
 
 _KIND_OFFSET: Final = 2
 """The offset of the first byte in which an entry line differs from a trailer."""
@@ -201,14 +207,24 @@ def _may_have_match(lines: bytes, search_filter: SearchFilter) -> bool:
     def has_literal(text: str) -> bool:
         return has_substring(lines, encode_message(text)[1:-1])
 
-    def may_have_value(value: str) -> bool:
-        is_plain = has_literal(value) and value_pattern(value).search(lines) is not None
+    def may_have_value(value: str, operator: Operator) -> bool:
+        is_plain = has_literal(value) and value_pattern(value, operator).search(lines) is not None
         return is_plain or has_escape_of(value)
 
     text = None if search_filter.ignores_case else search_filter.contains
     if text is not None and not (has_literal(text) or has_escape_of(text)):
         return False
-    return all(any(map(may_have_value, condition.values)) for condition in search_filter.where)
+    return all(
+        any(may_have_value(value, condition.operator) for value in condition.values)
+        for condition in filter(_requires_text, search_filter.where)
+    )
+
+
+def _requires_text(condition: FieldCondition) -> bool:
+    """Return whether every match of `condition` contains one of its values."""
+    if condition.operator is Operator.PREFIX:
+        return all(condition.values)
+    return condition.operator is Operator.EQUAL
 
 
 def _message_selectors(search_filter: SearchFilter) -> Iterator[Callable[[bytes, int], bytes]]:
@@ -309,17 +325,40 @@ def _mask_of_text(lines: bytes, count: int, text: str, *, ignores_case: bool) ->
 
 
 def _mask_of_fields(lines: bytes, count: int, conditions: Sequence[FieldCondition]) -> bytes:
-    """Select those of `count` lines whose message is JSON that meets all `conditions`."""
-    mask = b"\1" * count
-    for condition in conditions:
-        candidates, size = _select_lines(lines, mask), mask.count(1)
-        found = bytes(size)
-        for value in condition.values:
-            plain = _mask_of_pattern(candidates, size, value_pattern(value))
-            escaped = _mask_of_escaped(candidates, size, value, ignores_case=False)
-            found = _union(found, _union(plain, escaped))
-        mask = _narrow(mask, found)
-    return _narrow_by_decoding(mask, lines, partial(has_fields, conditions=conditions))
+    """Select those of `count` lines whose message meets all `conditions`."""
+    mask, is_match = b"\1" * count, partial(has_fields, conditions=conditions)
+    if all(one.operator is Operator.NOT_EQUAL for one in conditions):
+        # A line without any of the excluded values matches, and need not be decoded.
+        undecided = reduce(_union, (_mask_of_values(lines, count, one) for one in conditions))
+        return _union(bytes(map(not_, undecided)), _narrow_by_decoding(undecided, lines, is_match))
+    passes = [(_mask_of_values, one) for one in conditions if _requires_text(one)]
+    passes += [(_mask_of_members, one) for one in conditions if one.operator in _MEMBER_OPERATORS]
+    for select, condition in passes:
+        mask = _narrow(mask, select(_select_lines(lines, mask), mask.count(1), condition))
+    return _narrow_by_decoding(mask, lines, is_match)
+
+
+def _mask_of_values(lines: bytes, count: int, condition: FieldCondition) -> bytes:
+    """Select the lines that may have one of the values of `condition`, in any field."""
+    mask = bytes(count)
+    for value in condition.values:
+        plain = _mask_of_pattern(lines, count, value_pattern(value, condition.operator))
+        escaped = _mask_of_escaped(lines, count, value, ignores_case=False)
+        mask = _union(mask, _union(plain, escaped))
+    return mask
+
+
+def _mask_of_members(lines: bytes, count: int, condition: FieldCondition) -> bytes:
+    """Select the lines in which the last key of the path may have a value that passes the test."""
+    key = condition.path.rpartition(".")[2]
+    if key.isdecimal():  # It may be an array's index, which the message does not contain.
+        return b"\1" * count
+    may_match, mask = member_test(key, condition), bytearray()
+    all_lines = BytesIO(lines)
+    while some_lines := all_lines.readlines(TESTED_BYTES_PER_YIELD):
+        mask += bytes(map(may_match, some_lines))
+        sleep(0)
+    return _union(bytes(mask), _mask_of_escaped(lines, count, key, ignores_case=False))
 
 
 def _mask_of_escaped(lines: bytes, count: int, text: str, *, ignores_case: bool) -> bytes:

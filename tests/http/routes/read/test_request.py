@@ -295,7 +295,7 @@ def test_negotiation_returns_the_offered_type_with_the_highest_weight(accept, ch
 @pytest.mark.parametrize(
     "path",
     [
-        *("a!", "a>", "a<", "a~", "a ", " a", "a !", ".a", "$.a", '"a"', "a->>b"),
+        *("a!!", "a!>", "a||", "a~", "a ", " a", "a !", "!", ".a", "$.a", '"a"', "a->>b"),
         *("a[0].b", "a[].b", "a[*].b", "a[-1]", 'a["b"]', "a.*.b", "*"),
     ],
 )
@@ -307,14 +307,61 @@ def test_condition_in_the_syntax_of_a_query_language_is_refused_unless_repeated(
     assert {condition.path for condition in request.search.where} == {path}
 
 
-@pytest.mark.parametrize(("path", "value"), [("a[0]", "1"), ("a", "=1"), ("a", '"1"')])
+@pytest.mark.parametrize(
+    ("path", "value"),
+    [("a[0]", "1"), ("a", "=1"), ("a", '"1"'), *((f"a{end}", "1") for end in "!<>^|")],
+)
 def test_literal_syntax_takes_a_condition_as_written_on_every_page(path, value):
     request = parse_read(urlencode({"where": f"{path}={value}", "syntax": "literal"}).encode())
     assert request.search.where == (FieldCondition(path, value),)
     assert parse_read(request.next_link_query[1:].encode()).search == request.search
+    repeated = parse_read(urlencode(2 * [("where", f"{path}={value}")]).encode())
+    assert repeated.search == request.search
+    assert parse_read(repeated.next_link_query[1:].encode()).search == request.search
 
 
-@pytest.mark.parametrize("path", ["@timestamp", "$id", "first name", "user[name]", "a:b", "ok?"])
+def _where(*texts):
+    return urlencode([("where", text) for text in texts])
+
+
+@pytest.mark.parametrize("operator", ["=", "|=", "!=", "^=", "<=", ">="])
+@pytest.mark.parametrize("value", ["b!=c", "b>1", "!b", "b|=c", "b\nc", "b&where=c"])
+def test_value_never_becomes_an_operator(operator, value):
+    request = parse_read(_where(f"a{operator}{value}").encode())
+    [condition] = request.search.where
+    assert (condition.path, condition.values) == ("a", (value,))
+    assert condition.operator.value == operator.removeprefix("|")
+    assert parse_read(request.next_link_query[1:].encode()).search == request.search
+
+
+@pytest.mark.parametrize(
+    ("texts", "advice"),
+    [
+        *((text, "!= (not)") for text in ("a<>1", "1<a<5", "a>>1", "a!>1", "a>b!=c", "a~=b")),
+        *((text, "a>=400") for text in ("a>=", "a>= 400", "a>==400", 'a>="400"')),
+        ("a>", "a>400"),
+        ("a > 1", "space"),
+        ("a->b", "keys and dots"),
+        ("a[0]>1", "brackets"),
+        (">=1", "status>=400"),
+        ("a", "error^="),
+        ("a>=1 AND a<5", "once for each"),
+        ("a|=1,a|=1,a|=2", "each value once"),
+    ],
+)
+def test_senseless_condition_is_refused_with_the_correct_spelling(texts, advice):
+    kind, parameter, detail = _refused(_where(*texts.split(",")))
+    assert (kind, parameter) == ("bad-parameter", "where")
+    assert advice in detail
+
+
+def test_literal_syntax_refuses_a_range_without_an_equals_sign():
+    assert _refused("where=a>1&syntax=literal")[:2] == ("bad-parameter", "where")
+
+
+@pytest.mark.parametrize(
+    "path", ["@timestamp", "$id", "first name", "user[name]", "a:b", "ok?", "a>b"]
+)
 def test_condition_may_have_an_unusual_key(path):
     [condition] = parse_read(urlencode({"where": f"{path}=1"}).encode()).search.where
     assert condition.path == path

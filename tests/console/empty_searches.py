@@ -1,4 +1,4 @@
-"""Searches that find nothing, for which the console and `replog get` must give the same hints."""
+"""Searches that find nothing, with the hints that the console must give."""
 
 from typing import NamedTuple
 from urllib.parse import parse_qsl

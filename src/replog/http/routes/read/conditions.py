@@ -1,0 +1,113 @@
+"""Parse the conditions of the parameter `where`.
+
+The first `=` ends the operator, so nothing after it can change what a condition asks. Only a
+condition without any `=` can have the operator `<` or `>`, because `a>b=c` names the key `a>b`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Sequence
+
+from replog.http.bodies.json_body import quote_for_error
+from replog.http.problems import HttpError, http_error
+from replog.storage.reading.field_conditions import RANGE_OPERATORS, FieldCondition, Operator
+
+_ANY_OF = "|="
+_CONDITION = re.compile(r"([^=]*?)([!<>^|]?=)(.*)", re.DOTALL)
+_STRICT_RANGE = re.compile(r"(.*?)(<|(?<!-)>|\Z)(.*)", re.DOTALL)
+"""In `a->b`, it finds no operator, so that the arrow is refused as part of the path."""
+_OPERATORS_RULE = "the operators are =, |= (any of), != (not), <, <=, >, >= and ^= (prefix)"
+
+_UNSUPPORTED_PATHS = (
+    (re.compile(r"[!<>~^*|:]\s*$"), _OPERATORS_RULE),
+    (re.compile(r"^\s|\s$"), "a path cannot begin or end with a space"),
+    (re.compile(r"""^$|^[$@]?\.|^["'`]|->"""), "a path consists of keys and dots between them"),
+    (
+        re.compile(r"""\[(?:-?[0-9]*\]|[*?"'])|(?:^|\.)\*(?:\.|$)"""),
+        "a path has no brackets or wildcards: items.sku matches any element of the array items",
+    ),
+)
+"""The syntax of query languages. Taken as part of a key, it would silently match nothing."""
+
+_SECOND_OPERATOR = re.compile(r"^[<>]|(?:\s(?:and|or)\s|&&|\|\|)[^<>=]{0,100}[<>=]", re.IGNORECASE)
+"""Matches a bound such as that of `n>=1 AND n<=5`, which would silently be compared as text."""
+
+
+def parse_conditions(texts: Sequence[str], *, is_literal: bool) -> tuple[FieldCondition, ...]:
+    """Return the conditions that must all hold. Raises: HttpError.
+
+    A condition that is given twice is literal too, because older nodes refuse `syntax`.
+    """
+    conditions, choices = list[FieldCondition](), defaultdict[str, list[str]](list)
+    literal_paths = set[str]()
+    for text in dict.fromkeys(texts):
+        path, separator, value = text.partition("=")
+        if separator and (is_literal or texts.count(text) > 1):
+            conditions.append(FieldCondition(path, value))
+            literal_paths.add(path)
+        elif is_literal:
+            raise _refusal(text, "syntax=literal has no operator except =. Write PATH=VALUE")
+        else:
+            path, operator, value = _split(text)
+            if operator == _ANY_OF:
+                choices[path] += _meanings(value)
+            else:
+                conditions.append(_interpret(text, path, Operator(operator), value))
+    for path, (first, *others) in choices.items():
+        if f"{path}|" in literal_paths:
+            reason = "another of its values is given twice, which makes | part of the key"
+            raise _refusal(f"{path}|={first}", f"{reason}. Give each value once")
+        conditions.append(FieldCondition(path, first, tuple(others)))
+    return tuple(conditions)
+
+
+def _split(text: str) -> tuple[str, str, str]:
+    """Return the path, the operator and the value of a condition that has one of `=<>`."""
+    match = _CONDITION.fullmatch(text) or _STRICT_RANGE.fullmatch(text)
+    assert match is not None, text
+    path, operator, value = match.groups()
+    for pattern, reason in _UNSUPPORTED_PATHS:
+        if pattern.search(path):
+            raise _refusal(
+                text,
+                f"{reason}. Write PATH=VALUE, such as user.id=42 or status>=400. If a key really "
+                "has this name, use = and add syntax=literal, or give the condition twice",
+            )
+    # Otherwise the bound `a!=b` in `n>a!=b` would become an operator.
+    if operator != "=" and re.search("[<>]", path + value if operator in "<>" else path):
+        raise _refusal(text, f"a condition has one operator, and {_OPERATORS_RULE}")
+    return path, operator, value
+
+
+def _interpret(text: str, path: str, operator: Operator, value: str) -> FieldCondition:
+    if operator is Operator.PREFIX:  # A prefix can really end with a space.
+        return FieldCondition(path, value, tuple({_unquote(value)} - {value}), operator)
+    meanings = _meanings(value)
+    if operator in RANGE_OPERATORS:
+        if _SECOND_OPERATOR.search(value):
+            raise _refusal(text, "a condition has one operator. Give where once for each condition")
+        if not value.strip(" =") or len(meanings) > 1:
+            example = f"{path}{operator.value}{meanings[-1].strip(' =') or 400}"
+            reason = "a range needs a bound without quotes or spaces around it"
+            raise _refusal(text, f"{reason}, such as {quote_for_error(example)}")
+    return FieldCondition(path, value, meanings[1:], operator)
+
+
+def _meanings(value: str) -> tuple[str, ...]:
+    """Return `value`, and then the one that a person evidently meant, if that differs.
+
+    Forms such as `a==1` and `a="b"` cannot be refused, because a value may really look like that.
+    """
+    bare = _unquote(value.lstrip("=").strip(" ") or value)
+    return (value,) if bare == value else (value, bare)
+
+
+def _unquote(value: str) -> str:
+    return value[1:-1] if len(value) > 1 and value[0] == value[-1] and value[0] in "\"'" else value
+
+
+def _refusal(text: str, reason: str) -> HttpError:
+    detail = f"The parameter where is {quote_for_error(text)}, but {reason}."
+    return http_error("bad-parameter", detail, parameter="where")

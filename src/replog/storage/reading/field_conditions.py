@@ -1,0 +1,101 @@
+"""The conditions of `where`, and which JSON values meet them.
+
+PURE. `json_search` finds the values at a condition's path.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from decimal import Decimal, InvalidOperation
+from enum import Enum
+from functools import cached_property
+from operator import ge, gt, le, lt
+from typing import Final, TypeAlias
+
+JsonValue: TypeAlias = "tuple[tuple[str, JsonValue], ...] | list[JsonValue] | str | bool | None"
+"""A decoded value. An object is a tuple of pairs, because a key can occur twice, and a number is
+the text that the sender wrote."""
+
+KEYWORDS: Final[Mapping[JsonValue, str]] = {True: "true", False: "false", None: "null"}
+
+_NUMBER_PATTERN: Final = re.compile(
+    r"([-+]?(?:[0-9]++(?:\.[0-9]++)?|\.[0-9]++))(?:[eE]([-+]?)[0-9]++)?"
+)
+_HUGE_EXPONENT: Final = 10**17
+"""This replaces an exponent that is beyond the range of `Decimal`."""
+
+
+class Operator(Enum):
+    EQUAL = "="
+    NOT_EQUAL = "!="
+    PREFIX = "^="
+    LESS = "<"
+    AT_MOST = "<="
+    GREATER = ">"
+    AT_LEAST = ">="
+
+
+RANGE_OPERATORS: Final = {
+    Operator.LESS: lt,
+    Operator.AT_MOST: le,
+    Operator.GREATER: gt,
+    Operator.AT_LEAST: ge,
+}
+
+
+@dataclass(frozen=True)
+class FieldCondition:
+    """A message must have a value at `path` that passes `test` or, for `NOT_EQUAL`, have none.
+
+    Attributes:
+        path: keys joined by dots. A key can itself contain dots, and any element of an array on
+            the path can match. A number also selects the element with that index.
+        value: the text of a string, or a number, `true`, `false` or `null` as it is written.
+        alternatives: other values that pass too. A range has none.
+    """
+
+    path: str
+    value: str
+    alternatives: tuple[str, ...] = ()
+    operator: Operator = Operator.EQUAL
+
+    @property
+    def values(self) -> tuple[str, ...]:
+        return (self.value, *self.alternatives)
+
+    @cached_property
+    def test(self) -> Callable[[JsonValue], bool]:
+        """The test for one value, which is not an array."""
+        values = self.values
+        if self.operator in RANGE_OPERATORS:
+            return _range_test(self.operator, self.value)
+        if self.operator is Operator.PREFIX:
+            return lambda found: (
+                bool(found) and "" in values
+                if isinstance(found, tuple)
+                else found is not None and _as_text(found).startswith(values)
+            )
+        return lambda found: not isinstance(found, tuple) and _as_text(found) in values
+
+
+def _as_text(scalar: JsonValue) -> str:
+    return scalar if isinstance(scalar, str) else KEYWORDS[scalar]
+
+
+def _range_test(operator: Operator, bound: str) -> Callable[[JsonValue], bool]:
+    compare = RANGE_OPERATORS[operator]
+    if (limit := _parse_number(bound)) is None:
+        return lambda found: isinstance(found, str) and compare(found, bound)
+    return lambda found: (number := _parse_number(found)) is not None and compare(number, limit)
+
+
+def _parse_number(value: JsonValue) -> Decimal | None:
+    """Return the exact value of a number, or of a string that consists of one."""
+    if not isinstance(value, str) or (match := _NUMBER_PATTERN.fullmatch(value)) is None:
+        return None
+    try:
+        return Decimal(value)
+    except InvalidOperation:
+        return Decimal(f"{match[1]}e{match[2]}{_HUGE_EXPONENT}")

@@ -1,0 +1,97 @@
+"""Random conditions of `where`, and a second, slow implementation of their meaning."""
+
+import json
+import re
+from fractions import Fraction
+from functools import cache
+from operator import ge, gt, le, lt
+from typing import NamedTuple
+
+from replog.storage.reading.field_conditions import FieldCondition, Operator
+
+COMPARISONS = {"<": lt, "<=": le, ">": gt, ">=": ge}
+OPERATORS = ("=", "=", "|=", "!=", "^=", "^=", *COMPARISONS)
+KEYWORDS = {True: "true", False: "false", None: "null"}
+
+
+class Condition(NamedTuple):
+    """Only `|=` has more than one value."""
+
+    path: str
+    operator: str
+    values: tuple[str, ...]
+
+    @property
+    def texts(self):
+        return [f"{self.path}{self.operator}{value}" for value in self.values]
+
+    def holds_for(self, message):
+        found = [value for path, value in fields_of(message) if path == self.path]
+        return any(map(self._accepts, found)) != (self.operator == "!=")
+
+    def _accepts(self, found):
+        wanted = self.values[0]
+        if isinstance(found, tuple):
+            return bool(found) and (self.operator, wanted) == ("^=", "")
+        text = KEYWORDS.get(found, found)
+        if self.operator == "^=":
+            return found is not None and text.startswith(wanted)
+        if self.operator not in COMPARISONS:
+            return text in self.values
+        compare = COMPARISONS[self.operator]
+        if _is_number(wanted):
+            return _is_number(text) and compare(Fraction(text), Fraction(wanted))
+        return found not in KEYWORDS and compare(text, wanted)
+
+
+def _is_number(text):
+    return re.fullmatch(r"[-+]?[0-9]*\.?[0-9]+([eE][-+]?[0-9]+)?", text) is not None
+
+
+@cache
+def fields_of(message):
+    """Return each path of a message with each of its values. An object is a tuple of pairs."""
+
+    def walk(value, keys):
+        if isinstance(value, list):
+            for index, child in enumerate(value):
+                yield from walk(child, keys)
+                yield from walk(child, (*keys, str(index)))
+            return
+        if keys:
+            yield ".".join(keys), value
+        for key, child in value if isinstance(value, tuple) else ():
+            yield from walk(child, (*keys, key))
+
+    try:
+        document = json.loads(message, object_pairs_hook=tuple, parse_int=str, parse_float=str)
+    except ValueError:
+        return []
+    return [*walk(document, ())]
+
+
+def random_condition(random, messages):
+    """Return a condition with a path and values that occur in `messages`."""
+
+    def random_field():
+        while not (fields := fields_of(random.choice(messages))):
+            pass
+        path, value = random.choice(fields)
+        text = "" if isinstance(value, tuple) else KEYWORDS.get(value, value)
+        return path, text.encode(errors="ignore").decode()  # A query has no lone surrogates.
+
+    (path, value), operator = random_field(), random.choice(OPERATORS)
+    values = [value]
+    if operator == "|=":
+        values += [random_field()[1], random_field()[1]]
+    elif operator == "^=":
+        values = [value[: random.randint(0, len(value))]]
+    elif operator != "=" and random.random() < 0.3:
+        values = [random_field()[1]]
+    return Condition(path, operator, tuple(dict.fromkeys(values)))
+
+
+def as_field_condition(condition):
+    """Return the node's form of `condition`, whose path need not be one that a query can name."""
+    path, operator, (first, *others) = condition
+    return FieldCondition(path, first, tuple(others), Operator(operator.removeprefix("|")))
