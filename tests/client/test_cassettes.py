@@ -1,18 +1,14 @@
-"""Both clients inside a cassette of VCR.py, which patches `http.client` and httpx2's transports."""
+"""Both clients inside a cassette of VCR.py, which patches httpx2's transports."""
 
-import runpy
 import subprocess
 import sys
-from functools import wraps
 from itertools import count
-from unittest import mock
 
 import httpx2
 import pytest
 import vcr
 
 from replog import Client
-from replog.client import httpx_transports
 from replog.client.connections import Connections
 from tests.client.both_clients import follow
 from tests.client.fake_cluster import FakeCluster, entries, messages
@@ -70,27 +66,9 @@ with vcr.use_cassette(sys.argv[1]) as cassette:
     from replog import Client
     with Client(sys.argv[2], retry_for=0) as client:
         client.get(1)
-print(cassette.requests[0].path)
+        next(client.follow(1))
+print(*sorted({request.path for request in cassette.requests}))
 """
     with served(FakeCluster(messages=messages(1))) as url:
         command = [sys.executable, "-c", program, str(tmp_path / "cassette.yaml"), url]
-        assert subprocess.check_output(command, text=True) == "/logs/1\n"
-
-
-@pytest.mark.parametrize("kind", ["function", "wrapper", "mock", "autospec"])
-@pytest.mark.parametrize(
-    "target",
-    [(httpx2.HTTPTransport, "handle_request"), (httpx2.AsyncHTTPTransport, "handle_async_request")],
-    ids=["blocking", "async"],
-)
-def test_patch_is_detected_whether_it_starts_before_or_after_the_import(target, kind):
-    options = {
-        "function": {"new": lambda *_: None},
-        "wrapper": {"new": wraps(getattr(*target))(lambda *_: None)},
-        "mock": {},
-        "autospec": {"autospec": True},
-    }[kind]
-    with mock.patch.object(*target, **options):
-        imported_inside = runpy.run_path(httpx_transports.__file__)["is_httpx_patched"]
-        assert (httpx_transports.is_httpx_patched(), imported_inside()) == (True, True)
-    assert (httpx_transports.is_httpx_patched(), imported_inside()) == (False, False)
+        assert subprocess.check_output(command, text=True) == "/health /logs/1\n"

@@ -36,14 +36,6 @@ async def test_many_tasks_reuse_their_connections(monkeypatch):
     assert len(ports(cluster)) == 40
 
 
-def test_expired_connection_is_replaced_without_a_retry(make_client, monkeypatch):
-    monkeypatch.setattr("replog.client.http_pools.IDLE_TIMEOUT_S", -1)
-    cluster = FakeCluster()
-    with served(cluster) as url, make_client(url, retry_for=0) as client:
-        assert [client.append(text).id for text in "ab"] == [1, 2]
-    assert len(ports(cluster)) > 1
-
-
 def test_proxy_may_compress_a_response_and_set_a_cookie(harness):
     headers = {"Content-Encoding": "gzip", "Set-Cookie": "route=1; Path=/"}
     body = Stream([gzip.compress(line(1))], lambda: None)

@@ -2,15 +2,15 @@
 
 import asyncio
 import sys
-from contextlib import aclosing, closing, suppress
+import threading
+from contextlib import aclosing, asynccontextmanager, closing, suppress
 from itertools import count, islice
 
 import httpx2
 import pytest
 
 from replog import AsyncClient, Client, ClosedError, TrimmedError, UnreachableError
-from replog.client import background, backoff, connections, iterators, pagination, read_ahead
-from replog.client.background import run_blocking
+from replog.client import backoff, connections, iterators, pagination, read_ahead
 from tests.client.fake_cluster import URLS, FakeCluster, line, messages, refuse, stream
 from tests.support.waiting import DEADLINE_S
 
@@ -197,62 +197,72 @@ LOG_ID = "1f3a9c2b"
 
 
 @pytest.fixture
-def tick(monkeypatch):
-    """Return a function that runs a `Client`'s timers, and returns the new ones."""
-    due = {}
-
-    def call_later(loop, delay_s, work):
-        due[key := object()] = work
-        return lambda: due.pop(key, None)
-
-    def run(times=1):
-        for _ in range(times):
-            for key in list(due):
-                if work := due.pop(key, None):
-                    run_blocking(work())
-        return list(due.values())
-
-    monkeypatch.setattr(connections, "call_later", call_later)
-    monkeypatch.setattr(background, "call_later", call_later)
-    return run
+def next_polls(monkeypatch):
+    """The polls that wait for their timer. A stream closes after one idle step of the loop."""
+    waiting = []
+    monkeypatch.setattr(connections, "UNUSED_STREAM_CHECK_S", 0)
+    monkeypatch.setattr(connections, "call_later", lambda _, __, work: waiting.append(work))
+    return waiting
 
 
-@pytest.mark.parametrize(
-    ("method", "is_advanced"), [("follow", True), ("follow", False), ("read", False)]
-)
-def test_only_an_unused_iterator_reconnects_and_loses_nothing(
-    monkeypatch, tick, method, is_advanced
-):
-    monkeypatch.setattr(read_ahead, "STREAMED_PAGE_BYTES", 1000)
-    monkeypatch.setattr(read_ahead, "PAUSE_S_MAX", 3600)
-    monkeypatch.setattr(pagination, "PAGE_ENTRIES_MAX", 100)
-    cluster, retries = FakeCluster(urls=(A,), messages=messages(1000), log_ids={A: LOG_ID}), []
-    if method == "follow":
-        cluster.fail(
-            A, stream(b"".join(map(line, range(1, 501))), b"".join(map(line, range(501, 1001))))
-        )
-    transport = httpx2.MockTransport(cluster)
-    with Client(A, retry_for=0, on_retry=retries.append, transport=transport) as client:
-        entries = getattr(client, method)(1)
-        received, request_count = list(islice(entries, 110)), len(cluster.requests)
-        for _ in range(3):
-            received.extend(islice(entries, int(is_advanced)))
-            tick()
-        received.extend(islice(entries, 1000 - len(received)))
-        entries.close()
-    assert [entry.id for entry in received] == list(range(1, 1001))
-    assert (len(cluster.requests) == request_count, retries) == (is_advanced, [])
+async def pause():
+    """Leave all iterators unused until their streams are closed and their first polls are done."""
+    async with asyncio.timeout(DEADLINE_S):
+        while tasks := [t for t in asyncio.all_tasks() if t.get_name().startswith("replog-")]:
+            await asyncio.wait(tasks)
+
+
+async def take(entries, count):
+    return [(await anext(entries)).id for _ in range(count)]
 
 
 @pytest.fixture
-def paused(tick):
+def long_cluster(monkeypatch):
+    monkeypatch.setattr(read_ahead, "STREAMED_PAGE_BYTES", 1000)
+    monkeypatch.setattr(read_ahead, "PAUSE_S_MAX", 3600)
+    monkeypatch.setattr(pagination, "PAGE_ENTRIES_MAX", 100)
+    return FakeCluster(urls=(A,), messages=messages(1000), log_ids={A: LOG_ID})
+
+
+@pytest.mark.parametrize("method", ["follow", "read"])
+async def test_paused_async_iterator_reconnects_and_loses_nothing(long_cluster, next_polls, method):
+    async with connect(AsyncClient, long_cluster) as client:
+        entries = getattr(client, method)(1)
+        received = await take(entries, 110)
+        await pause()
+        assert long_cluster.open_streams == 0
+        received += await take(entries, 890)
+    assert received == list(range(1, 1001))
+
+
+async def test_async_iterator_keeps_its_stream_while_it_is_advanced(long_cluster, next_polls):
+    long_cluster.fail(A, stream(b"".join(map(line, range(1, 1001))), b"\n"))
+    async with connect(AsyncClient, long_cluster) as client, aclosing(client.follow(1)) as entries:
+        for _ in range(20):
+            await anext(entries)
+            await asyncio.sleep(0)
+        assert (long_cluster.open_streams, next_polls) == (1, [])
+
+
+@pytest.mark.parametrize("method", ["follow", "read"])
+def test_blocking_iterator_starts_no_thread(long_cluster, method):
+    before = set(threading.enumerate())
+    with connect(Client, long_cluster) as client, closing(getattr(client, method)(1)) as entries:
+        assert len(list(islice(entries, 110))) == 110
+        assert set(threading.enumerate()) <= before
+
+
+@asynccontextmanager
+async def following():
     """Yield a cluster, its client, and a `follow` that has returned entry 1 and holds a stream."""
     cluster, retries = FakeCluster(messages=messages(1), log_ids=dict.fromkeys(URLS, LOG_ID)), []
     cluster.fail(A, stream(line(1), line(2)))
-    with Client(URLS, on_retry=retries.append, transport=httpx2.MockTransport(cluster)) as client:
+    transport = httpx2.MockTransport(cluster)
+    async with AsyncClient(URLS, on_retry=retries.append, transport=transport) as client:
         client.calls.nodes.record_read_success(A)
-        with closing(client.follow(1, retry_for=0)) as entries:
-            assert (next(entries).id, cluster.open_streams) == (1, 1)
+        async with aclosing(client.follow(1, retry_for=0)) as entries:
+            assert ((await anext(entries)).id, cluster.open_streams) == (1, 1)
+            cluster.requests.clear()
             yield cluster, client, entries
     assert retries == []
 
@@ -261,78 +271,63 @@ def trim(cluster, first_id):
     cluster.first_ids = dict.fromkeys(URLS, first_id)
 
 
-def test_paused_follow_fetches_a_bounded_backlog_and_skips_nothing_after_it(
-    paused, tick, monkeypatch
+async def test_paused_follow_polls_rarely_but_twice_within_the_shortest_retention(monkeypatch):
+    delays_s = []
+    monkeypatch.setattr(connections, "UNUSED_STREAM_CHECK_S", 0)
+    monkeypatch.setattr(connections, "call_later", lambda _, delay_s, __: delays_s.append(delay_s))
+    async with following() as (cluster, _, _):
+        await pause()
+        assert (cluster.open_streams, len(cluster.requests)) == (0, 1)
+    [delay_s] = delays_s
+    assert 120 <= delay_s < 600 / 2
+
+
+async def test_paused_follow_fetches_a_bounded_backlog_and_skips_nothing_after_it(
+    next_polls, monkeypatch
 ):
     monkeypatch.setattr(pagination, "BACKLOG_BYTES_MAX", 1000)
-    cluster, _, entries = paused
-    cluster.messages = messages(300)
-    tick(3)
-    request_count = len(cluster.requests)
-    tick(3)
-    assert (cluster.open_streams, len(cluster.requests)) == (0, request_count)
-    trim(cluster, 200)
-    assert [entry.id for entry in islice(entries, 5)] == [2, 3, 4, 5, 6]
-    assert entries.place == f"7-{LOG_ID}"
-    with pytest.raises(TrimmedError):
-        next(entries)
-
-
-def test_paused_follow_keeps_polling_through_an_outage_and_while_its_backlog_is_read(paused, tick):
-    cluster, _, entries = paused
-    cluster.always = dict.fromkeys(URLS, refuse)
-    tick(4)
-    assert cluster.open_streams == 0
-    del cluster.always[B]
-    for last_id in (2, 3):
-        cluster.messages = messages(last_id)
-        tick()
-        trim(cluster, last_id + 1)
-        assert next(entries).id == last_id
-
-
-@pytest.mark.parametrize("is_resumed", [True, False])
-def test_stream_that_a_trim_has_passed_stays_open_for_a_limited_time(paused, tick, is_resumed):
-    cluster, _, entries = paused
-    cluster.messages = messages(5)
-    trim(cluster, 4)
-    tick(connections.UNUSED_CHECKS_MAX)
-    if is_resumed:
-        assert next(entries).id == 2
-    else:
-        assert (tick(), cluster.open_streams) == ([], 0)
+    async with following() as (cluster, _, entries):
+        cluster.messages = messages(300)
+        await pause()
+        await next_polls.pop()()
+        assert len(cluster.requests) == 1
+        trim(cluster, 200)
+        assert await take(entries, 5) == [2, 3, 4, 5, 6]
+        assert entries.place == f"7-{LOG_ID}"
         with pytest.raises(TrimmedError):
-            next(entries)
+            await anext(entries)
 
 
-def test_stream_is_released_while_its_poll_waits_behind_others(paused, tick, monkeypatch):
-    monkeypatch.setattr(background.Poller, "add", lambda _, poll: None)
-    cluster, _, entries = paused
-    cluster.messages = messages(2)
-    tick(3)
-    assert cluster.open_streams == 0
-    assert next(entries).id == 2
+async def test_paused_follow_polls_through_an_outage_and_while_its_backlog_is_read(next_polls):
+    async with following() as (cluster, _, entries):
+        cluster.always = dict.fromkeys(URLS, refuse)
+        await pause()
+        timeouts_s = [request.extensions["timeout"]["read"] for request in cluster.requests]
+        assert len(timeouts_s) == len(URLS)
+        assert max(timeouts_s) <= 2
+        del cluster.always[B]
+        for last_id in (2, 3):
+            cluster.messages = messages(last_id)
+            await next_polls.pop()()
+            trim(cluster, last_id + 1)
+            assert await take(entries, 1) == [last_id]
 
 
-def test_poll_waits_only_briefly_for_each_node_and_tries_it_once(paused, tick):
-    cluster, _, _ = paused
-    cluster.always = dict.fromkeys(URLS, refuse)
-    cluster.requests.clear()
-    tick(3)
-    timeouts_s = [request.extensions["timeout"]["read"] for request in cluster.requests]
-    assert len(timeouts_s) == len(URLS)
-    assert max(timeouts_s) <= 2
+async def test_paused_follow_reports_entries_that_were_trimmed_between_two_polls(next_polls):
+    async with following() as (cluster, _, entries):
+        await pause()
+        cluster.messages = messages(5)
+        trim(cluster, 4)
+        await next_polls.pop()()
+        assert next_polls == []
+        with pytest.raises(TrimmedError):
+            await anext(entries)
 
 
-@pytest.mark.parametrize("backlog_bytes_max", [1, 1000], ids=["full backlog", "free backlog"])
 @pytest.mark.parametrize("closed", ["iterator", "client"])
-def test_polling_ends_with_its_iterator_or_client(
-    paused, tick, monkeypatch, closed, backlog_bytes_max
-):
-    monkeypatch.setattr(pagination, "BACKLOG_BYTES_MAX", backlog_bytes_max)
-    cluster, client, entries = paused
-    cluster.messages = messages(2)
-    assert tick(4)
-    (client if closed == "client" else entries).close()
-    request_count = len(cluster.requests)
-    assert (tick(), len(cluster.requests)) == ([], request_count)
+async def test_polling_ends_with_its_iterator_or_client(next_polls, closed):
+    async with following() as (cluster, client, entries):
+        await pause()
+        await (client.close() if closed == "client" else entries.aclose())
+        await next_polls.pop()()
+        assert (next_polls, len(cluster.requests)) == ([], 1)

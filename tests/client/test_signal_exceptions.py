@@ -1,6 +1,7 @@
 """An exception from a signal handler reaches the caller, although it looks like a socket's own."""
 
 import errno
+import gc
 import signal
 import socket
 import sys
@@ -14,7 +15,7 @@ import httpx2
 import pytest
 
 from replog import Client, UnreachableError
-from replog.client import sockets
+from replog.client import httpx_transports
 from tests.client.both_clients import with_known_cluster
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_server import served
@@ -102,9 +103,10 @@ def test_os_error_interrupts_a_large_request():
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # Only its finalizer closes a new socket.
 def test_timeout_error_reaches_the_caller_from_every_line_that_uses_a_socket():
     def signal_at_position(frame, event, argument):
-        if frame.f_code.co_filename != sockets.__file__:
+        if frame.f_code.co_filename != httpx_transports.__file__:
             return None
         if event == "line" and next(lines) == position:
             signal.raise_signal(signal.SIGUSR1)
@@ -125,6 +127,7 @@ def test_timeout_error_reaches_the_caller_from_every_line_that_uses_a_socket():
             if next(lines) <= position:
                 break
             assert raised is error, position
+    gc.collect()
     assert position > 20
 
 

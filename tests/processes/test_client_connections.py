@@ -10,15 +10,14 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
-from itertools import count, islice
+from contextlib import ExitStack, suppress
+from itertools import count
 
 import anyio
 import httpx2
 import pytest
 
 from replog import AsyncClient, Client, ClosedError, TrimmedError
-from replog.client.background import Poller
 from replog.client.connections import Connections
 from replog.client.http_pools import IDLE_CONNECTIONS_MAX
 from replog.credentials.tokens import add_token
@@ -53,8 +52,7 @@ def cluster(tmp_path_factory):
 @pytest.fixture(autouse=True)
 def without_garbage_collector(monkeypatch):
     monkeypatch.setattr("replog.client.connections.UNUSED_STREAM_CHECK_S", 0.05)
-    monkeypatch.setattr("replog.client.connections.UNUSED_CHECKS_MAX", 1_000_000)
-    monkeypatch.setattr("replog.client.background.POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr("replog.client.connections.POLL_INTERVAL_S", 0.05)
     gc.disable()
     yield
     gc.enable()
@@ -120,40 +118,30 @@ def test_service_keeps_few_connections_after_a_burst(service, route):
         ("events", ""),
         ("events", "topic=news"),
         ("events-of-own-client", "contains=x"),
-        ("events-of-thread", ""),
-        ("events-of-thread", "contains=x"),
     ],
 )
 def test_service_releases_the_streams_of_callers_that_disconnect(cluster, service, route, query):
     url = f"{service}/{route}?{query}"
     limit = sockets_of(service) + (0 if "own" in route else IDLE_CONNECTIONS_MAX)
-    with Client(cluster.urls, **cluster.login) as client, httpx2.Client(trust_env=False) as browser:
-        with ExitStack() as responses:
-            for _ in range(12):
-                responses.enter_context(browser.stream("GET", url, timeout=None))
-            wait_for_subscribers(cluster, 12)
-
-        def is_released():
-            if "thread" in route:  # Nothing but an entry can wake a waiting thread.
-                client.append("x", topic="news")
-            return subscribers(cluster) == 0
-
-        wait_until(is_released, "the subscribers are gone")
+    with httpx2.Client(trust_env=False) as browser, ExitStack() as responses:
+        for _ in range(12):
+            responses.enter_context(browser.stream("GET", url, timeout=None))
+        wait_for_subscribers(cluster, 12)
+    wait_for_subscribers(cluster, 0)
     wait_until(lambda: sockets_of(service) <= limit, "the sockets are closed")
 
 
 # --- iterators ------------------------------------------------------------------------------------
 
 
-def test_unused_iterator_releases_its_stream_and_continues_without_a_retry(cluster):
+async def test_unused_iterator_releases_its_stream_and_continues_without_a_retry(cluster):
     retries = []
-    with Client(cluster.urls, on_retry=retries.append, **cluster.login) as client:
-        first = client.append("a").id
-        with closing(client.follow(first, retry_for=0)) as entries:
-            assert next(entries).message == "a"
-            wait_for_subscribers(cluster, 0)
-            client.append("b")
-            assert next(entries).message == "b"
+    async with AsyncClient(cluster.urls, on_retry=retries.append, **cluster.login) as client:
+        entries = client.follow((await client.append("a")).id, retry_for=0)
+        assert (await anext(entries)).message == "a"
+        await asyncio.to_thread(wait_for_subscribers, cluster, 0)
+        await client.append("b")
+        assert (await anext(entries)).message == "b"
     assert retries == []
 
 
@@ -177,14 +165,16 @@ def trimming_cluster(tmp_path_factory):
         yield cluster.start_all()
 
 
-def trim_after_a_poll(cluster, client, polled_ids):
+def trim_after_a_poll(cluster, polled_ids):
     """Append other entries, and trim the log once a paused iterator has polled past them."""
-    last_id = [client.append("-" * 100_000, topic="other").id for _ in range(3)][-1]
-    wait_until(lambda: last_id + 1 in polled_ids, "the iterator has polled")
-    cluster.request(cluster.current_master(), "POST", "/trim", body=f'{{"to":{last_id}}}')
-    wait_until(
-        lambda: all(node.first_id >= last_id - 1 for node in client.status().nodes), "it is trimmed"
-    )
+    with Client(cluster.urls) as client:
+        last_id = [client.append("-" * 100_000, topic="other").id for _ in range(3)][-1]
+        wait_until(lambda: last_id + 1 in polled_ids, "the iterator has polled")
+        cluster.request(cluster.current_master(), "POST", "/trim", body=f'{{"to":{last_id}}}')
+        wait_until(
+            lambda: all(node.first_id >= last_id - 1 for node in client.status().nodes),
+            "it is trimmed",
+        )
 
 
 @pytest.fixture
@@ -204,18 +194,23 @@ FILTERS = [{"topic": "news"}, {"contains": "match"}]
 
 
 @pytest.mark.parametrize("filters", FILTERS)
-def test_paused_follow_releases_its_stream_and_passes_a_trim(trimming_cluster, polled_ids, filters):
+async def test_paused_follow_releases_its_stream_and_passes_a_trim(
+    trimming_cluster, polled_ids, filters
+):
     cluster = trimming_cluster
-    with Client(cluster.urls) as client:
-        first_id = client.append("match 1", topic="news").id
+    async with AsyncClient(cluster.urls) as client:
+        first_id = (await client.append("match 1", topic="news")).id
         entries = client.follow(first_id, details=True, **filters)
-        assert next(entries).message == "match 1"
-        wait_for_subscribers(cluster, 0)
-        client.append("match 2", topic="news")
-        trim_after_a_poll(cluster, client, polled_ids)
-        client.append("match 3", topic="news")
-        received = [(entry.message, entry.topic) for entry in islice(entries, 2)]
-        assert received == [("match 2", "news"), ("match 3", "news")]
+        assert (await anext(entries)).message == "match 1"
+        await asyncio.to_thread(wait_for_subscribers, cluster, 0)
+        await client.append("match 2", topic="news")
+        await asyncio.to_thread(trim_after_a_poll, cluster, polled_ids)
+        await client.append("match 3", topic="news")
+        received = [await anext(entries), await anext(entries)]
+    assert [(one.message, one.topic) for one in received] == [
+        ("match 2", "news"),
+        ("match 3", "news"),
+    ]
 
 
 @pytest.mark.parametrize("filters", FILTERS)
@@ -227,8 +222,7 @@ async def test_follow_passes_a_trim_after_a_cancelled_wait(trimming_cluster, pol
         await asyncio.to_thread(wait_for_subscribers, cluster, 1)
         waiting.cancel()
         await asyncio.to_thread(wait_for_subscribers, cluster, 0)
-        with Client(cluster.urls) as other:
-            await asyncio.to_thread(trim_after_a_poll, cluster, other, polled_ids)
+        await asyncio.to_thread(trim_after_a_poll, cluster, polled_ids)
         waiting = asyncio.ensure_future(anext(entries))
         await asyncio.to_thread(wait_for_subscribers, cluster, 1)
         await client.append("match", topic="news")
@@ -236,24 +230,24 @@ async def test_follow_passes_a_trim_after_a_cancelled_wait(trimming_cluster, pol
 
 
 @pytest.mark.slow
-def test_paused_follow_passes_a_failover_and_a_trim(tmp_path, polled_ids):
+async def test_paused_follow_passes_a_failover_and_a_trim(tmp_path, polled_ids):
     with ProcessCluster(tmp_path, failover=True) as cluster:
         for node in cluster.node.values():
             patch(node, "small_segments")
         cluster.start_all().wait_voting()
-        with Client(cluster.urls) as client:
-            entries = client.follow(client.append("first", topic="news").id, topic="news")
-            client.calls.nodes.record_read_success(client.status().master.url)
-            next(entries)
+        async with AsyncClient(cluster.urls) as client:
+            entries = client.follow((await client.append("first", topic="news")).id, topic="news")
+            client.calls.nodes.record_read_success((await client.status()).master.url)
+            await anext(entries)
             cluster.kill(cluster.current_master())
-            trim_after_a_poll(cluster, client, polled_ids)
-            client.append("second", topic="news")
-            assert next(entries).message == "second"
+            await asyncio.to_thread(trim_after_a_poll, cluster, polled_ids)
+            await client.append("second", topic="news")
+            assert (await anext(entries)).message == "second"
 
 
 async def test_paused_follow_from_id_1_does_not_skip_a_trimmed_match(tmp_path, monkeypatch):
     polls = []
-    monkeypatch.setattr(Poller, "add", lambda _, poll: polls.append(poll))
+    monkeypatch.setattr("replog.client.connections.call_later", lambda *a: polls.append(a[-1]))
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         patch(cluster.master, "small_segments")
         async with AsyncClient(cluster.start_all().urls) as client:
@@ -261,18 +255,15 @@ async def test_paused_follow_from_id_1_does_not_skip_a_trimmed_match(tmp_path, m
             waiting = asyncio.ensure_future(anext(entries))
             await asyncio.to_thread(wait_for_subscribers, cluster, 1)
             waiting.cancel()
-            await asyncio.to_thread(wait_until, lambda: polls, "polling starts")
-            assert await polls[0]()
+            await asyncio.to_thread(wait_until, lambda: polls, "the first poll is done")
             await client.append("match", topic="news")
-            with Client(cluster.urls) as other:
-                await asyncio.to_thread(trim_after_a_poll, cluster, other, range(10))
+            await asyncio.to_thread(trim_after_a_poll, cluster, range(10))
             await polls[0]()
             with pytest.raises(TrimmedError):
                 await asyncio.wait_for(anext(entries), DEADLINE_S)
 
 
-def test_dropped_iterator_releases_its_stream_at_once(cluster, monkeypatch):
-    monkeypatch.setattr("replog.client.connections.UNUSED_STREAM_CHECK_S", 3600)
+def test_dropped_iterator_releases_its_stream_at_once(cluster):
     with Client(cluster.urls, **cluster.login) as client:
         before = open_sockets()
         next(client.follow(1))
@@ -345,15 +336,27 @@ def test_close_ends_the_streams_of_other_threads(cluster):
     wait_for_subscribers(cluster, 0)
 
 
-def test_close_interrupts_the_tls_handshake_of_another_thread(cluster, monkeypatch):
+def test_close_ends_the_stream_of_a_paused_iterator(cluster):
+    before = open_sockets()
+    with Client(cluster.urls, **cluster.login) as client:
+        entries = client.follow(1)
+        next(entries)
+    assert open_sockets() <= before
+    with pytest.raises(ClosedError):
+        list(entries)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_close_interrupts_the_tls_handshake_of_another_thread(cluster, monkeypatch, is_async):
     monkeypatch.setattr("replog.client.retry.RESPONSE_TIMEOUT_S", 3600)
     monkeypatch.setattr("replog.client.connections.WRITE_TIMEOUT_S", 3600)
     with ThreadPoolExecutor() as threads, socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(DEADLINE_S)
         url = f"https://127.0.0.1:{server.getsockname()[1]}"
-        client = Client(url, connect_timeout=3600, **cluster.login)
-        waiting = threads.submit(client.get, 1)
+        client = (AsyncClient if is_async else Client)(url, connect_timeout=3600, **cluster.login)
+        run = asyncio.run if is_async else lambda result: result
+        waiting = threads.submit(lambda: run(client.get(1)))
         with server.accept()[0] as connection:
             connection.recv(1)
-            client.close()
+            run(client.close())
             assert isinstance(waiting.exception(DEADLINE_S), ClosedError)

@@ -11,11 +11,10 @@ from fastapi import FastAPI, Request
 from fastapi.responses import StreamingResponse
 
 from replog import AsyncClient, Client
-from replog.client import background, connections
+from replog.client import connections
 
 gc.disable()
-connections.UNUSED_STREAM_CHECK_S = background.POLL_INTERVAL_S = 0.2
-connections.UNUSED_CHECKS_MAX = 1_000_000
+connections.UNUSED_STREAM_CHECK_S = 0.2
 app, client, blocking_client = FastAPI(), AsyncClient.from_env(), Client.from_env()
 
 
@@ -56,15 +55,5 @@ async def events_of_own_client(request: Request) -> StreamingResponse:
             await asyncio.gather(*(own.get(1) for _ in range(4)))
             async for entry in own.follow(1, **request.query_params):
                 yield f"{entry.id}\n"
-
-    return StreamingResponse(lines())
-
-
-@app.get("/events-of-thread")
-def events_of_thread(request: Request) -> StreamingResponse:
-    def lines():
-        entries = blocking_client.follow(1, **request.query_params)
-        for entry in entries:
-            yield f"{entry.id}\n"
 
     return StreamingResponse(lines())

@@ -1,137 +1,275 @@
-"""Send requests through an httpx2 transport: the caller's own, or one that a tool has patched."""
+"""Send a request through an httpx2 client and transport, where tracers and mocks can see it.
+
+The transport is either the caller's own, or one connection of a `ConnectionPool`.
+"""
 
 from __future__ import annotations
 
+import inspect
 import socket
 import ssl
+import sys
 import threading
-from collections.abc import AsyncIterator, Iterator, Mapping
-from types import FunctionType
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from http.cookiejar import CookieJar
+from typing import Protocol
 from weakref import WeakSet
 
 import httpcore2
 import httpx2
 
-from replog.client.http_pools import (
-    CHUNK_BYTES,
-    Headers,
-    HttpRequest,
-    HttpResponse,
-    iterate_async,
-    split_body,
-)
-from replog.client.sockets import SOCKET_OPTIONS, interrupt_socket
+from replog.client.signals import reraise_if_from_signal_handler
+
+CHUNK_BYTES = 256 * 1024
+"""The chunk size for large request bodies. Each chunk has its own write timeout, so that a slow
+connection can still send a large batch."""
+
+IS_ENDLESS = "replog_is_endless"
+"""The request extension that marks a response as one that never ends."""
+
+_CONNECTED_EVENTS = (".connect_tcp.complete", ".start_tls.complete")
+"""The events of httpcore2's `trace` extension whose `return_value` is a new network stream."""
 
 
-def is_httpx_patched() -> bool:
-    """Return whether a tool such as VCR.py intercepts the requests of httpx2's transports.
-
-    Otherwise the clients bypass those transports, which would add 40% to the cost of an append.
-    """
-    return not (
-        _is_defined_by_httpx(httpx2.HTTPTransport.handle_request)
-        and _is_defined_by_httpx(httpx2.AsyncHTTPTransport.handle_async_request)
-    )
-
-
-def _is_defined_by_httpx(method: object) -> bool:
-    # A proxy can deceive `isinstance`, and `functools.wraps` copies `__module__`, but not globals.
-    return type(method) is FunctionType and method.__globals__.get("__name__", "").startswith(
-        "httpx2."
-    )
-
-
-class _ChunkedBody(httpx2.SyncByteStream, httpx2.AsyncByteStream):
+class ChunkedBody(httpx2.SyncByteStream, httpx2.AsyncByteStream):
     def __init__(self, body: bytes) -> None:
         self._body = body
 
     def __iter__(self) -> Iterator[bytes]:
-        return split_body(self._body)
+        for offset in range(0, len(self._body), CHUNK_BYTES):
+            yield self._body[offset : offset + CHUNK_BYTES]
 
-    def __aiter__(self) -> AsyncIterator[bytes]:
-        return iterate_async(self)
-
-
-def to_httpx_request(request: HttpRequest, **extensions: object) -> httpx2.Request:
-    url = request.url
-    converted = httpx2.Request(
-        request.method,
-        httpx2.URL(
-            scheme=url.scheme.decode(), host=url.host.decode(), port=url.port, raw_path=url.target
-        ),
-        headers=request.headers,
-        content=request.body,
-        extensions={"timeout": request.timeouts, **extensions},
-    )
-    if len(request.body) > CHUNK_BYTES:
-        converted.stream = _ChunkedBody(request.body)
-    return converted
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        for chunk in self:
+            yield chunk
 
 
-def _decoded_headers(response: httpx2.Response) -> Headers:
-    """Return the headers of the decoded body, which is all that remains if a transport read it."""
-    return [header for header in response.headers.raw if header[0].lower() != b"content-encoding"]
+@dataclass(slots=True)
+class HttpResponse:
+    """A response whose body is still unread. The caller must call `aclose`, once.
+
+    Another thread or task may call it while `read` is waiting.
+    """
+
+    status: int
+    headers: Mapping[str, str]
+    chunks: AsyncIterator[bytes]
+    release: Callable[[HttpResponse], Awaitable[None]]
+    is_reading: bool = False
+    is_complete: bool = False
+
+    async def read(self) -> bytes:
+        """Return the next chunk of the decoded body, or empty bytes at its end."""
+        try:
+            self.is_reading = True
+            chunk = await anext(self.chunks, b"")
+        finally:
+            self.is_reading = False
+        self.is_complete = not chunk
+        return chunk
+
+    async def aclose(self) -> None:
+        try:
+            if isinstance(self.chunks, AsyncGenerator) and not self.is_reading:
+                await self.chunks.aclose()
+        finally:
+            await self.release(self)
 
 
-class AsyncioTransportPool:
-    """The `HttpPool` for the transport of an `AsyncClient`."""
+class HttpSender(Protocol):
+    """Sends requests. Closing it fails those that are running."""
 
-    def __init__(self, transport: httpx2.AsyncBaseTransport) -> None:
+    async def send(self, request: httpx2.Request) -> HttpResponse: ...
+
+    async def aclose(self) -> None: ...
+
+
+class AsyncioSender:
+    """The `HttpSender` of an `AsyncClient`. It stores the cookies of responses in `cookies`."""
+
+    def __init__(self, transport: httpx2.AsyncBaseTransport, cookies: CookieJar) -> None:
         self._transport = transport
+        self._client = httpx2.AsyncClient(transport=transport, cookies=cookies, trust_env=False)
 
-    async def send(self, request: HttpRequest) -> HttpResponse:
-        response = await self._transport.handle_async_request(to_httpx_request(request))
-        headers, chunks = _decoded_headers(response), response.aiter_bytes()
-        return HttpResponse(response.status_code, headers, chunks, response.aclose)
+    @classmethod
+    def with_new_transport(cls, tls: ssl.SSLContext, cookies: CookieJar) -> AsyncioSender:
+        return cls(_AsyncioTransport(tls), cookies)
+
+    async def send(self, request: httpx2.Request) -> HttpResponse:
+        response = await self._client.send(request, stream=True)
+        headers, chunks = dict(response.headers.items()), response.aiter_bytes()
+        return HttpResponse(response.status_code, headers, chunks, lambda _: response.aclose())
 
     async def aclose(self) -> None:
         await self._transport.aclose()
 
 
-class BlockingTransportPool:
-    """The `HttpPool` for the transport of a `Client`. Closing it interrupts waiting threads."""
+class BlockingSender:
+    """The `HttpSender` of a `Client`. Any thread or signal handler may close it."""
 
-    def __init__(self, transport: httpx2.BaseTransport) -> None:
+    def __init__(self, transport: httpx2.BaseTransport, cookies: CookieJar) -> None:
         self._transport = transport
-        self._lock = threading.RLock()  # A signal handler may close the client.
+        self._client = httpx2.Client(transport=transport, cookies=cookies, trust_env=False)
+        self._lock = threading.RLock()  # A signal handler may interrupt the thread that holds it.
         self._sockets: WeakSet[socket.socket] = WeakSet()
+        self._user_count = 0
+        self._is_closed = self._is_transport_closed = False
 
-    async def send(self, request: HttpRequest) -> HttpResponse:
-        response = self._transport.handle_request(to_httpx_request(request, trace=self._trace))
+    @classmethod
+    def with_new_transport(cls, tls: ssl.SSLContext, cookies: CookieJar) -> BlockingSender:
+        return cls(_BlockingTransport(tls, socket_options=SOCKET_OPTIONS), cookies)
 
-        async def release() -> None:
+    async def send(self, request: httpx2.Request) -> HttpResponse:
+        with self._using_transport(httpx2.ConnectError), ExitStack() as duplicates:
+            request.extensions["trace"] = partial(self._trace, duplicates)
+            response = self._client.send(request, stream=True)
+
+        async def read_chunks() -> AsyncGenerator[bytes, None]:
+            chunks = response.iter_bytes()
+            while True:
+                with self._using_transport(httpx2.ReadError):
+                    chunk = next(chunks, b"")
+                if not chunk and self._is_closed:  # This must not look like the end of the body.
+                    raise httpx2.ReadError("the client is closed")
+                yield chunk
+
+        async def release(_: HttpResponse) -> None:
             response.close()
 
-        headers, chunks = _decoded_headers(response), iterate_async(response.iter_bytes())
-        return HttpResponse(response.status_code, headers, chunks, release)
+        headers = dict(response.headers.items())
+        return HttpResponse(response.status_code, headers, read_chunks(), release)
 
-    def _trace(self, event: str, info: Mapping[str, httpcore2.NetworkStream]) -> None:
+    def _trace(self, duplicates: ExitStack, event: str, info: Mapping[str, object]) -> None:
         """Record each new socket. httpcore2 calls this at every step of a request."""
-        if event.endswith((".connect_tcp.complete", ".start_tls.complete")):
+        if isinstance(error := info.get("exception"), Exception):
+            reraise_if_from_signal_handler(error)  # httpcore2 would ignore it during a write.
+        elif event.endswith(_CONNECTED_EVENTS):
+            stream = info["return_value"]
+            assert isinstance(stream, httpcore2.NetworkStream), stream
+            sock = stream.get_extra_info("socket")
             with self._lock:
-                self._sockets.add(info["return_value"].get_extra_info("socket"))
+                self._sockets.add(sock)
+                # A TLS handshake detaches `sock`, so only a duplicate can interrupt it.
+                with _ignore_socket_errors():
+                    self._sockets.add(duplicates.enter_context(_duplicate(sock)))
+            if self._is_closed:
+                stream.close()
+                raise httpx2.ConnectError("the client is closed")
+
+    @contextmanager
+    def _using_transport(self, error_if_closed: type[httpx2.TransportError]) -> Iterator[None]:
+        try:
+            with self._lock:
+                self._user_count += 1
+            if self._is_closed:
+                raise error_if_closed("the client is closed")
+            yield
+        finally:
+            with self._lock:
+                self._user_count -= 1
+            if self._is_closed:
+                self._close_transport()
 
     async def aclose(self) -> None:
         with self._lock:
+            self._is_closed = True
             for sock in list(self._sockets):
-                interrupt_socket(sock)
+                _interrupt(sock)
+        self._close_transport()
+
+    def _close_transport(self) -> None:
+        """Close the transport, unless an interrupted thread still uses a socket and will do so.
+
+        If a socket were closed under that thread, a new file could take over its descriptor.
+        """
+        with self._lock:
+            if self._is_transport_closed or (self._user_count and self._sockets):
+                return
+            self._is_transport_closed = True
         self._transport.close()
 
 
-class _HttpxConnection:
-    """A transport that `ConnectionPool` uses as one connection. It reconnects by itself."""
-
-    idle_since = 0.0
-
-    def is_idle(self) -> bool:
-        return True
+def _duplicate(sock: socket.socket) -> socket.socket:
+    return socket.fromfd(sock.fileno(), sock.family, sock.type)
 
 
-class AsyncioHttpxConnection(AsyncioTransportPool, _HttpxConnection):
-    def __init__(self, _: httpcore2.Origin, tls: ssl.SSLContext) -> None:
-        super().__init__(httpx2.AsyncHTTPTransport(tls, socket_options=SOCKET_OPTIONS))
+def _interrupt(sock: socket.socket) -> None:
+    """Wake the thread that is blocked on a socket. Only closing the socket would not do that."""
+    # A TLS socket's own `shutdown` would first turn encryption off under that thread.
+    with _ignore_socket_errors(), _duplicate(sock) as duplicate:
+        duplicate.shutdown(socket.SHUT_RDWR)
 
 
-class BlockingHttpxConnection(BlockingTransportPool, _HttpxConnection):
-    def __init__(self, _: httpcore2.Origin, tls: ssl.SSLContext) -> None:
-        super().__init__(httpx2.HTTPTransport(tls, socket_options=SOCKET_OPTIONS))
+@contextmanager
+def _ignore_socket_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:  # The socket is already closed, or no descriptor is free.
+        reraise_if_from_signal_handler(error)
+
+
+# --- the transports of pooled connections -------------------------------------------------------
+
+
+def _socket_options() -> list[tuple[int, int, int]]:
+    """Return socket options that detect a dead host within half a minute.
+
+    A subscriber's connection may be idle for long, but must fail if the host has vanished.
+    Keep-alive does not probe while sent data is unacknowledged, so TCP_USER_TIMEOUT (in
+    milliseconds) covers that case on systems that have it.
+    """
+    options = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)]
+    for name, value in (("TCP_KEEPIDLE", 15), ("TCP_KEEPALIVE", 15), ("TCP_KEEPINTVL", 5),
+                        ("TCP_KEEPCNT", 3), ("TCP_USER_TIMEOUT", 30_000)):  # fmt: skip
+        number: object = getattr(socket, name, None)
+        if isinstance(number, int):  # macOS uses TCP_KEEPALIVE for TCP_KEEPIDLE
+            options.append((socket.IPPROTO_TCP, number, value))
+    return options
+
+
+SOCKET_OPTIONS = _socket_options()
+
+
+def _must_bypass_vcr(request: httpx2.Request) -> bool:
+    """VCR.py reads each response to its end, so `follow` would hang inside a cassette."""
+    return bool(request.extensions.get(IS_ENDLESS)) and "vcr" in sys.modules
+
+
+class _AsyncioTransport(httpx2.AsyncHTTPTransport):
+    """Unlike its base class, it also closes a connection that is still being established."""
+
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        super().__init__(tls, socket_options=SOCKET_OPTIONS)
+        self._stream: httpcore2.AsyncNetworkStream | None = None
+        self._is_closed = False
+
+    async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
+        request.extensions["trace"] = self._trace
+        handle = super().handle_async_request
+        if _must_bypass_vcr(request):
+            handle = partial(inspect.unwrap(httpx2.AsyncHTTPTransport.handle_async_request), self)
+        return await handle(request)
+
+    async def _trace(self, event: str, info: Mapping[str, httpcore2.AsyncNetworkStream]) -> None:
+        if event.endswith(_CONNECTED_EVENTS):
+            self._stream = info["return_value"]
+        if self._is_closed and event.endswith((*_CONNECTED_EVENTS, ".start_tls.failed")):
+            await self.aclose()
+            raise httpx2.ConnectError("the client is closed")
+
+    async def aclose(self) -> None:
+        self._is_closed = True
+        await super().aclose()
+        if self._stream is not None:
+            await self._stream.aclose()
+
+
+class _BlockingTransport(httpx2.HTTPTransport):
+    def handle_request(self, request: httpx2.Request) -> httpx2.Response:
+        handle = super().handle_request
+        if _must_bypass_vcr(request):
+            handle = partial(inspect.unwrap(httpx2.HTTPTransport.handle_request), self)
+        return handle(request)

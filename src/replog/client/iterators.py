@@ -7,8 +7,9 @@ loop that continued after a timeout or an error would mistake a part of the log 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Generator, Iterator
+from collections.abc import AsyncGenerator, Generator, Iterator
 from contextlib import aclosing, suppress
+from contextvars import copy_context
 from itertools import chain
 from operator import length_hint
 from types import TracebackType
@@ -57,7 +58,6 @@ class _PageBuffer(Generic[T]):
         self._is_loading = False
         self.current: tuple[list[T], Iterator[T]] = [], iter([])
         self.is_finished = False
-        self._is_caller_waiting, self._wait_count = False, 0
 
     async def load(self) -> None:
         """Load the next page. Raises ClosedError if an earlier call did not complete."""
@@ -65,33 +65,14 @@ class _PageBuffer(Generic[T]):
             return
         if not self._is_loading:
             self._is_loading = True
-            # A strong reference would keep an abandoned iterator from being finalized at once.
-            activity, outer = WeakMethod(self._caller_activity), caller_activity.get()
-            try:
-                caller_activity.set(lambda: (method := activity()) and method())
-                async for page in self._pages:  # An event loop that ends closes its generators.
-                    if page is None:
-                        await self.close()
-                    elif page or (isinstance(page, EntryPage) and page.position is not None):
-                        self.current = page, iter(page)
-                    self._is_loading = False
-                    return
-            finally:
-                caller_activity.set(outer)
+            async for page in self._pages:  # An event loop that ends closes its generators.
+                if page is None:
+                    await self.close()
+                elif page or (isinstance(page, EntryPage) and page.position is not None):
+                    self.current = page, iter(page)
+                self._is_loading = False
+                return
         self.raise_unless_finished()
-
-    async def wait_for(self, loading: Awaitable[object]) -> None:
-        """Await `loading` on behalf of the caller, who meanwhile counts as active."""
-        try:
-            self._is_caller_waiting, self._wait_count = True, self._wait_count + 1
-            await loading
-        finally:
-            self._is_caller_waiting = False
-
-    def _caller_activity(self) -> object:
-        if self._is_caller_waiting:
-            return object()
-        return self._wait_count, length_hint(self.current[1])
 
     def raise_unless_finished(self) -> None:
         if self.is_finished:
@@ -139,6 +120,7 @@ class AsyncItems(AsyncGenerator[T, None]):
     def __init__(self, pages: AsyncGenerator[list[T], None]) -> None:
         self._buffer = _PageBuffer(pages)
         self._loading: asyncio.Task[None] | None = None
+        self._is_caller_waiting, self._wait_count = False, 0
 
     async def __anext__(self) -> T:
         while (item := next(self._buffer.current[1], None)) is None:
@@ -150,14 +132,27 @@ class AsyncItems(AsyncGenerator[T, None]):
     async def _wait_for_page(self) -> None:
         task, loop = self._loading, asyncio.get_running_loop()
         if task is None or task.get_loop() is not loop:
-            task = self._loading = loop.create_task(self._buffer.load(), name="replog-page")
+            # A strong reference would keep an abandoned iterator from being finalized at once.
+            activity, context = WeakMethod(self._caller_activity), copy_context()
+            context.run(caller_activity.set, lambda: (method := activity()) and method())
+            task = loop.create_task(self._buffer.load(), name="replog-page", context=context)
+            self._loading = task
             # asyncio would otherwise log the error of an iteration that its caller has abandoned.
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
-        await self._buffer.wait_for(asyncio.wait({task}))
+        try:
+            self._is_caller_waiting, self._wait_count = True, self._wait_count + 1
+            await asyncio.wait({task})
+        finally:
+            self._is_caller_waiting = False
         if self._loading is task:
             self._loading = None
         if not task.cancelled():
             task.result()
+
+    def _caller_activity(self) -> object:
+        if self._is_caller_waiting:
+            return object()
+        return self._wait_count, length_hint(self._buffer.current[1])
 
     async def asend(self, _: None, /) -> T:
         return await anext(self)
@@ -208,7 +203,7 @@ def _alternate_loads_and_pages(buffer: _PageBuffer[T]) -> Iterator[Iterator[T]]:
     """
     try:
         while not buffer.is_finished:
-            yield iter(lambda: run_blocking(buffer.wait_for(buffer.load())), None)
+            yield iter(lambda: run_blocking(buffer.load()), None)
             yield buffer.current[1]
     except GeneratorExit:  # The caller has abandoned the iteration.
         run_blocking(buffer.close())
