@@ -75,7 +75,7 @@ class Connection:
             return Response(status, headers, b"")
         if headers.get("transfer-encoding") == "chunked":
             return Response(
-                status, headers, self._read_chunk() if is_endless else self._read_chunked_body()
+                status, headers, self.read_chunk() if is_endless else self._read_chunked_body()
             )
         return Response(status, headers, self._read_exactly(int(headers["content-length"])))
 
@@ -95,11 +95,11 @@ class Connection:
 
     def _read_chunked_body(self):
         body = b""
-        while chunk := self._read_chunk():
+        while chunk := self.read_chunk():
             body += chunk
         return body
 
-    def _read_chunk(self):
+    def read_chunk(self):
         """Return the next chunk; the last one is empty."""
         chunk = self._read_exactly(int(self._read_until(b"\r\n"), 16))
         self._read_exactly(2)

@@ -83,7 +83,7 @@ def test_subscriber_that_keeps_up_is_not_treated_as_stalled(master):
         for number in range(1, 4):
             master.node.lines.append(entry_line(EntryId(number), encode_message("same")))
             master.on_loop(partial(master.node.commit_watcher.make_visible, EntryId(number)))
-            assert b"same" in connection._read_chunk()
+            assert b"same" in connection.read_chunk()
             master.clock.advance_past(TIMEOUTS.unread_response_s)
 
 
