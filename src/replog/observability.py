@@ -20,6 +20,11 @@ from replog.core.text import printable
 START_FAILED = "start-failed"
 """The `event` of the record that says why a node could not start."""
 
+ACCESS_LOGGER = "replog.access"
+"""The logger of the access log, which has its own setting and ignores the log level."""
+ACCESS_EVENT = "request"
+"""The `event` of the record of one request."""
+
 _COLOURS = {logging.DEBUG: "2", logging.WARNING: "33", logging.ERROR: "31", logging.CRITICAL: "31"}
 
 
@@ -118,6 +123,7 @@ def set_up_logging(
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)
     logging.getLogger("replog").setLevel(level)
+    logging.getLogger(ACCESS_LOGGER).setLevel(logging.INFO)
     logging.captureWarnings(capture=True)
     logging.raiseExceptions = False  # A closed terminal must not cause tracebacks.
 

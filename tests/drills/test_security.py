@@ -253,20 +253,6 @@ def test_renew_your_own_certificate(tmp_path, failover):
             assert served == (home / "cert.pem").read_text()
 
 
-def test_rotate_a_token_in_the_file(tmp_path, failover):
-    with System(tmp_path, failover=failover, deployment=PreviousDeployment()) as system:
-        steps = system.procedure(PAGE, "Rotate a client's token in the file")
-        name, roles = system.consumer.name, system.consumer.roles
-        old_token = token_of(system, name)
-        with editing_token_file(system, TOKEN_FILE):
-            token = steps.run(1, NAME=name, ROLES=roles).stdout.strip()
-        switch_tokens(system, {name: token})
-        with editing_token_file(system, TOKEN_FILE):
-            steps.run(2, NAME=name)
-
-        assert_refused(system, old_token)
-
-
 def test_enable_authentication(tmp_path, failover):
     deployment = PreviousDeployment(has_tokens=False)
     with System(tmp_path, failover=failover, deployment=deployment) as system:

@@ -14,7 +14,8 @@ from tests.support.cluster import clean_environment
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.waiting import wait_until
 
-SECTION = (ROOT / "docs/guides/audit-log.md").read_text().partition("\n## ")[0]
+PAGE = (ROOT / "docs/guides/audit-log.md").read_text()
+SECTION = PAGE.partition("\n## ")[0]
 COMMANDS = re.findall(r"^    (\S.*)$", SECTION, re.MULTILINE)
 EXPECTED_OUTPUT = re.findall(r"^(\{.*|OK: .*|entry .*)$", SECTION, re.MULTILINE)
 
@@ -63,6 +64,13 @@ def test_ten_commands_lead_from_the_first_entry_to_its_proof(shell):
     printed = "\n".join(shell(command) for command in COMMANDS)
     for text in EXPECTED_OUTPUT:
         assert without_times(text) in without_times(printed)
+
+
+@pytest.mark.slow
+def test_customer_reads_only_the_topics_with_its_prefix(shell):
+    section = PAGE.partition("## Serve several customers")[2].partition("\n## ")[0]
+    printed = [shell(command) for command in re.findall(r"^    (\S.*)$", section, re.MULTILINE)]
+    assert f"```text\n{printed[-1]}```" in section
 
 
 def without_times(text):

@@ -34,7 +34,7 @@ from tests.support.waiting import wait_until
 
 ALERTS = ROOT / "src/replog/deploy/alerts.yaml"
 DASHBOARD = ROOT / "src/replog/deploy/dashboard.json"
-OPERATIONS = ROOT / "docs/operations/monitoring.md"
+DEPLOYMENT = ROOT / "docs/operations/deploy.md"
 RANGE = "5s"
 """Replaces every range in the rules and queries."""
 
@@ -46,7 +46,7 @@ pytestmark = [
 
 
 class Prometheus:
-    """Scrapes nodes as docs/operations/monitoring.md says, but twice a second."""
+    """Scrapes nodes as docs/operations/deploy.md says, but twice a second."""
 
     def __init__(self, directory: Path, jobs: Mapping[str, object]) -> None:
         directory.mkdir()
@@ -138,12 +138,12 @@ class MonitoredNodes:
             client.append("x", w=1)
 
     def jobs(self, directory: Path) -> dict[str, object]:
-        """Return the Prometheus configuration from monitoring.md, adapted to these nodes."""
+        """Return the Prometheus configuration from deploy.md, adapted to these nodes."""
         [snippet] = re.findall(
-            r"^    rule_files:.*\n(?:    .*\n)+", OPERATIONS.read_text(), re.MULTILINE
+            r"^    rule_files:.*\n(?:    (?!END).*\n)+", DEPLOYMENT.read_text(), re.MULTILINE
         )
         config = yaml.safe_load(snippet)
-        [job] = config["scrape_configs"]
+        [job] = config["scrape_configs"] = config["scrape_configs"][:1]  # No backup runs.
         token = directory / "monitor.token"
         token.write_text(add_token(str(self.tokens), "prometheus", "monitor"))
         job["authorization"]["credentials_file"] = str(token)

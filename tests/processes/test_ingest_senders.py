@@ -126,13 +126,16 @@ def test_python_logging_record_arrives_through_the_opentelemetry_sdk(urls):
     assert record["resource"]["service.name"] == "shop"
 
 
-def running_syslog_ng(directory, urls):
-    """Run syslog-ng with the guide's destination, and ship the lines of the file `input`."""
+def running_syslog_ng(directory, urls, log_path=None):
+    """Run syslog-ng with the guide's destination. By default, it ships the file `input`."""
+    log_path = log_path or (
+        f'log {{ source {{ file("{directory}/input" flags(syslog-protocol)); }};\n'
+        "  destination(d_replog); flags(flow-control); };\n"
+    )
     (directory / "conf").write_text(
         "@version: 3.38\noptions { use-dns(no); dns-cache(no); };\n"
         + settings("conf", urls)
-        + f'log {{ source {{ file("{directory}/input" flags(syslog-protocol)); }};\n'
-        + "  destination(d_replog); flags(flow-control); };\n"
+        + log_path
     )
     files = [f"--{name}={directory}/{name}" for name in ("persist-file", "pidfile", "control")]
     return running(
@@ -151,6 +154,33 @@ def test_syslog_ng_ships_every_line_of_a_burst_with_its_time(urls, tmp_path):
     assert [record["MESSAGE"] for record in records] == lines
     assert records[0]["ISODATE"] == "2025-03-04T01:02:03-08:00"
     assert "not UTF-8" in str(malformed)
+
+
+@pytest.mark.slow
+@needs("syslog-ng")
+def test_syslog_ng_ships_only_the_access_log_to_a_second_cluster(tmp_path):
+    guide = (ROOT / "docs/guides/audit-log.md").read_text()
+    blocks = dict(re.findall(r"^```(toml|conf)\n(.*?)^```$", guide, re.DOTALL | re.MULTILINE))
+    (tmp_path / "node.toml").write_text(blocks["toml"])
+    (tmp_path / "tokens").write_text(f"ann admin {TOKENS['admin']}\n")
+    options = ["--config", str(tmp_path / "node.toml"), "--tokens", str(tmp_path / "tokens")]
+    audited = ProcessCluster(tmp_path, secondaries=0, master_options=options, token=TOKENS["admin"])
+    # The node's output stands in for the journal, which Debian's source `s_src` reads.
+    source = f'file("{audited.master.log_path}" flags(no-parse) program-override("replog"));'
+    log_path = f"source s_src {{ {source} }};\n{blocks['conf']}"
+    with audited, LocalCluster() as archive:
+        url = audited.start_all().master.url
+        request(f"{url}/logs", b'{"message":"x"}')
+        request(f"{url}/logs")
+        request(f"{url}/trim", b'{"to":1}')
+        with running_syslog_ng(tmp_path, archive.urls, log_path) as output:
+            wait_until(
+                lambda: "trim" in str(entries(archive.urls, "syslog")),
+                "the trim arrives",
+                explain=output,
+            )
+        records = [json.loads(one["message"]["MESSAGE"]) for one in entries(archive.urls, "syslog")]
+    assert [(one["by"], one["action"]) for one in records] == [("ann", "read_log"), ("ann", "trim")]
 
 
 @pytest.mark.slow

@@ -235,6 +235,22 @@ tests:
           - exp_labels: {job: replog, instance: soon, severity: warning}
             exp_annotations: {summary: The certificate of soon expires in 13d 0h 0m 0s}
 
+  - name: tokens that expire in 13 and 15 days, as two nodes report them
+    interval: 1m
+    input_series:
+      - series: replog_token_expiry_timestamp_seconds{job="replog", instance="a", token="soon"}
+        values: 1123200x5
+      - series: replog_token_expiry_timestamp_seconds{job="replog", instance="b", token="soon"}
+        values: 1123200x5
+      - series: replog_token_expiry_timestamp_seconds{job="replog", instance="a", token="later"}
+        values: 1296000x5
+    alert_rule_test:
+      - eval_time: 0m
+        alertname: ReplogTokenExpires
+        exp_alerts:
+          - exp_labels: {job: replog, token: soon, severity: warning}
+            exp_annotations: {summary: The token soon expires in 13d 0h 0m 0s}
+
   - name: a notary that found another log, one that no node answers, one that is down, one that is well
     interval: 1m
     input_series:

@@ -74,6 +74,9 @@ MAY_READ_WALL_CLOCK = {
     "replog.webhook.sender": "the header `webhook-timestamp`",
     "replog.credentials.authority": "the validity of certificates",
     "replog.credentials.shared_tokens": "the displayed creation time of a token",
+    "replog.http.peers.token_exchange": "the expiry of tokens, which a clock cannot undo",
+    "replog.http.peers.self_check": "the warning before a token expires",
+    "replog.http.routes.administration.tokens": "the time from which a token's lifetime counts",
     "replog.credentials.tls": "reads no clock: it only compares the modification times of CA files",
     "replog.client.times": 'the time from which `since="7d"` counts back',
     "replog.node.disk_worker": "the `time` in a batch's trailer, which never decreases even if "

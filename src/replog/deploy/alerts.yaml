@@ -111,6 +111,15 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
 
+      - alert: ReplogTokenExpires
+        expr: >-
+          min by (job, namespace, cluster, token) (replog_token_expiry_timestamp_seconds)
+          - time() < 14 * 24 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "The token {{ $labels.token }} expires in {{ $value | humanizeDuration }}"
+
       - alert: ReplogIngestLoss
         expr: >-
           increase(replog_refused_ingest_requests_total[15m])

@@ -23,7 +23,7 @@ from replog.credentials.tokens import Right
 from replog.http.api_schema import Schema
 from replog.http.responses import CompleteResponse
 
-_SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
+SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 
 RequestHandler = Callable[[Request], Awaitable[CompleteResponse]]
 """A handler that FastAPI calls. Unknown query parameters have already been rejected."""
@@ -49,6 +49,7 @@ class Route:
         right: The right that the request's token needs, or None if the route is public.
         operation: The result of `describe_operation`, or None to leave the route out of OpenAPI.
         is_offered: Whether `Allow` lists the method at this moment.
+        returns_entries: The access log counts it as a read, although its right is not `read`.
     """
 
     method: str
@@ -57,6 +58,7 @@ class Route:
     operation: Schema | None
     handler: RequestHandler | AsgiHandler
     is_offered: Callable[[], bool] = lambda: True
+    returns_entries: bool = False
     pattern: re.Pattern[str] = field(init=False)
 
     def __post_init__(self) -> None:
@@ -83,13 +85,18 @@ class Route:
 
 
 def route(
-    method: str, path: str, *, right: Right | None, operation: Schema | None
+    method: str,
+    path: str,
+    *,
+    right: Right | None,
+    operation: Schema | None,
+    returns_entries: bool = False,
 ) -> Callable[[RequestHandler], Route]:
     """Turn a handler into a `Route`. Its docstring becomes the description of `operation`."""
 
     def declare(handler: RequestHandler) -> Route:
         described = operation and {**operation, "description": getdoc(handler) or ""}
-        return Route(method, path, right, described, handler)
+        return Route(method, path, right, described, handler, returns_entries=returns_entries)
 
     return declare
 
@@ -132,10 +139,10 @@ class RouteTable:
         It is that of the most similar route, so that a client that mistypes a request learns what
         is wrong, instead of being told to get another token. Everything else is for operators.
         """
-        is_safe, last_segment = method in _SAFE_METHODS, _last_segment(path)
+        is_safe, last_segment = method in SAFE_METHODS, _last_segment(path)
 
         def similarity(other: Route) -> tuple[bool, bool]:
-            return (other.method in _SAFE_METHODS) == is_safe, _last_segment(
+            return (other.method in SAFE_METHODS) == is_safe, _last_segment(
                 other.path
             ) == last_segment
 

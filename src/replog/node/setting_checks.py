@@ -24,6 +24,7 @@ class WarningKind(StrEnum):
     VARIABLE = "variable"
     DIFFERENT_SETTING = "different-setting"
     DIFFERENT_TOKENS = "different-tokens"
+    EXPIRING_TOKEN = "expiring-token"  # noqa: S105 - no secret
     OPEN_PEER = "open-peer"
     CONNECTION = "connection"
     CORRUPTION = "corruption"
@@ -129,6 +130,12 @@ def _check_security(settings: Settings, state: Circumstances) -> Iterator[SetupW
             "tokens has no effect while the token file has the line `open`, so anyone who can "
             "reach this node has full access",
             "remove that line once all nodes have the file and all clients send a token",
+        )
+    if settings.tokens is None and "access_log" in settings.sources.given:
+        yield _warning(
+            "access_log has no effect without tokens, so this node records no requests",
+            "remove it, or enable authentication",
+            needs_action=True,
         )
     if settings.tls_cert is not None and settings.peer_url.startswith("http:"):
         yield _warning(

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from replog.credentials.tokens import TokensFile, generate_token
+from replog.http.access_log import AccessLog
 from replog.http.app import App
 from replog.http.auth import Access
 from replog.http.limits import ClientTimeouts, Limits
@@ -25,7 +26,9 @@ async def test_append_has_the_roles_that_apply_when_its_body_arrives(tmp_path, r
     path.write_text(f"shop append {token}\n")
     access = Access(file := TokensFile(path))
     app = App(FakeNode(), Limits(), None, PeerClient(), access, certificate=None, self_check=None)
-    state = ServerState(app, app.log_routes.serve_fast_path, Mock(), ClientTimeouts(), 1, access)
+    state = ServerState(
+        app, app.log_routes.serve_fast_path, Mock(), ClientTimeouts(), 1, access, AccessLog(access)
+    )
     access.on_change = state.reauthorize
     outcomes = asyncio.Queue()
     transport = Mock(

@@ -13,11 +13,13 @@ import logging
 import ssl
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
+from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 import msgspec
 
 from replog.config import Settings, cluster_wide_settings, differing_settings
+from replog.credentials.shared_tokens import EXPIRY_WARNING
 from replog.credentials.tokens import Right, Rights, format_roles
 from replog.http.auth import Access
 from replog.http.peers.peer_client import NoResponseError, PeerClient
@@ -115,6 +117,7 @@ class SelfCheck:
         warnings = [
             *self._check_settings(),
             *self._check_disk(),
+            *self._check_token_expiry(),
             *(warning for found in results for warning in found),
         ]
         self._log_new(warnings)
@@ -136,6 +139,19 @@ class SelfCheck:
             text = f"this node has found corruption in its log {times} since it started"
             advice = "check its disk with `dmesg` and `smartctl`, even if the log is repaired"
             yield SetupWarning(WarningKind.CORRUPTION, text, advice)
+
+    def _check_token_expiry(self) -> Iterator[SetupWarning]:
+        shared = self._access.shared
+        for record, expires in shared.long_lived_expiries().items() if shared else ():
+            if expires - datetime.now(UTC) < EXPIRY_WARNING:
+                yield SetupWarning(
+                    WarningKind.EXPIRING_TOKEN,
+                    f"the token {record.id} expires at {record.expires}",
+                    "give its user a new token if they still need one, and then run "
+                    f"`replog tokens revoke {record.id}`",
+                    needs_action=True,
+                    admin_detail=f" (its name is {record.name})",
+                )
 
     def _check_settings(self) -> Iterator[SetupWarning]:
         node, is_master = self._node, self._node.role is Role.MASTER

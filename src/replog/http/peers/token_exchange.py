@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
@@ -51,6 +53,7 @@ class ExchangeResponse(msgspec.Struct, frozen=True):
         file: the tokens in its token file, if the request wanted them.
         is_saved: whether the records that `digest` covers are on disk.
         node_id: the node that responds. Version 1.1.0 does not send it.
+        knows_expiry: the node accepts tokens that expire. Version 1.3.0 does not.
     """
 
     digest: str
@@ -58,6 +61,7 @@ class ExchangeResponse(msgspec.Struct, frozen=True):
     file: Sequence[TokenRecord]
     is_saved: bool
     node_id: str | None = None
+    knows_expiry: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,12 +73,14 @@ class ExchangeRound:
         unconfirmed: the reason for each other member.
         files: the tokens in the token file of each member that responded, if they were requested.
         responders: the ids of the nodes that responded.
+        knows_expiry: the members that responded, and accept tokens that expire.
     """
 
     confirmed: list[str] = field(default_factory=list)
     unconfirmed: dict[str, str] = field(default_factory=dict)
     files: dict[str, Sequence[TokenRecord]] = field(default_factory=dict)
     responders: set[str] = field(default_factory=set)
+    knows_expiry: set[str] = field(default_factory=set)
 
     def add_responder(self, member: Member, node_id: str | None) -> None:
         """Raise NoResponseError if the node at the address of `member` cannot confirm for it."""
@@ -113,18 +119,24 @@ class TokenExchange:
 
     async def run(self) -> None:
         """Catch up with the members, admit clients, and then exchange until cancelled."""
-        await self._catch_up_at_startup()
-        self._access.is_catching_up = False
         running: dict[Member, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._expire_and_save_regularly())
+            await self._catch_up_at_startup()
+            self._access.is_catching_up = False
             while True:
                 await asyncio.sleep(EXCHANGE_INTERVAL_S)
-                self.merge(())  # This retries a failed save.
                 # Each member has its own task, so that a hung one does not delay the others.
                 running = {member: task for member, task in running.items() if not task.done()}
                 for member in set(self._members()) - running.keys():
                     exchange = self._exchange_with(member, ExchangeRound())
                     running[member] = group.create_task(exchange)
+
+    async def _expire_and_save_regularly(self) -> None:
+        """Revoke expired tokens and retry a failed save, as each second of the clock begins."""
+        while True:
+            self.merge(())
+            await asyncio.sleep(1 - time.time() % 1)
 
     async def _catch_up_at_startup(self) -> None:
         """Learn the revocations that this node missed while it was down.
@@ -191,6 +203,8 @@ class TokenExchange:
                     response = await self._send(member, request)
                 result.add_responder(member, response.node_id)
                 result.files[url] = response.file
+                if response.knows_expiry:
+                    result.knows_expiry.add(url)
                 if response.digest != request.digest:
                     self.merge(response.records)
                     if missing := set(shared.records.values()).difference(response.records):
@@ -233,11 +247,16 @@ class TokenExchange:
             file=file_records(self._access.file_tokens) if request.wants_file else (),
             is_saved=self._saving is None or await asyncio.shield(self._saving),
             node_id=self._node.node_id,
+            knows_expiry=True,
         )
 
     def merge(self, records: Iterable[TokenRecord]) -> None:
-        """Apply `records` at once, even if the disk is full, and start to save what is unsaved."""
-        if self.shared.merge(records):
+        """Apply `records` and expiries at once, even if the disk is full, and start to save."""
+        has_changed = self.shared.merge(records)
+        expired = self.shared.revoke_expired(datetime.now(UTC))
+        for record in expired:
+            log.info("the token %s (%s) expired at %s", record.id, record.name, record.expires)
+        if has_changed or expired:
             self._access.apply_tokens()
         if self._saving is None and not self.shared.is_saved:
             # A request that is cancelled must not leave a thread that writes next to a later one.
