@@ -10,6 +10,7 @@ from dataclasses import replace
 from replog.core.effects import Stored
 from replog.core.events import DelayChanged, LeaderTransferRequested
 from replog.core.types import Tick
+from tests.simulator.actions import isolate_master
 from tests.simulator.clock import UNITS_PER_SECOND, seconds
 from tests.simulator.shell import SimNode
 from tests.simulator.trace import describe_nodes
@@ -19,9 +20,11 @@ from tests.simulator.world import World
 COMMIT_TIME_MAX = seconds(0.1)
 TRANSFER_TIME_MAX = seconds(1.5)
 """A master gives up a transfer after 1 s."""
-FAILOVER_TIME_MAX = seconds(4.0)
-"""How long an election may take after the longest election timeout has passed."""
+ELECTION_TIME_MAX = seconds(3.0)
+"""How long an election may take once the master is known to be lost, including a split vote."""
 RECOVERY_TIME_MAX = seconds(30.0)
+RETRY_INTERVAL = seconds(0.1)
+MINORITY_FAULTS = ("kill", "suspend", "hang disk", "fill disk", "deafen", "isolate")
 
 
 def check_majority_recovers(world: World) -> None:
@@ -31,7 +34,7 @@ def check_majority_recovers(world: World) -> None:
         if _has_majority_without(world, [*down, node]):
             down.append(node)
     if down:
-        world.count("availability: recovery without a minority")
+        world.count("availability: minority down")
         _keep_down(world, down)
         world.stop_faults()
         _require_append(world, RECOVERY_TIME_MAX, f"without {[node.name for node in down]}")
@@ -73,7 +76,7 @@ def _check_disturbed_minority(world: World, minority: list[SimNode]) -> None:
     master, random = world.master, world.random
     epoch, duration = master.core.epoch, random.randint(0, seconds(6.0))
     for node in minority:
-        fault = random.choice(("kill", "suspend", "hang disk", "fill disk", "deafen", "isolate"))
+        fault = random.choice(MINORITY_FAULTS)
         world.count(f"availability: {fault}")
         world.add_trace(node, f"* {fault}")
         match fault:
@@ -115,11 +118,18 @@ def _check_failover(world: World, minority: list[SimNode]) -> None:
     world.network.pause(world.master.name, stale.name)
     _require_append(world, COMMIT_TIME_MAX + seconds(1.0), "without a stale voter")
     world.network.drop_messages_to(stale)
-    _keep_down(world, [world.master, *down])
     world.network.resume()
+    _keep_down(world, down)
+    master, timeout = world.master, seconds(1.2 * max(world.election_timeouts_s.values()))
+    if world.random.random() < 0.5:
+        world.kept_down.add(master)
+        world.faults.kill(master)
+        timeout = 0  # The others know at once, because they cannot connect to it.
+    else:
+        isolate_master(world, master)
     world.count("availability: failover")
-    timeout = seconds(1.2 * max(world.election_timeouts_s.values()))
-    _require_append(world, timeout + FAILOVER_TIME_MAX, "after the loss of the master")
+    _require_append(world, timeout + ELECTION_TIME_MAX, "after the loss of the master")
+    world.run_for(timeout // 3)  # An isolated master must step down.
 
 
 def _keep_down(world: World, nodes: list[SimNode]) -> None:
@@ -129,15 +139,17 @@ def _keep_down(world: World, nodes: list[SimNode]) -> None:
 
 
 def _require_append(world: World, limit: int, circumstance: str) -> None:
-    """Check that a client gets an append stored in time. It retries five times a second."""
-    deadline, appends = world.clock.now + limit, []
-    while (remaining := deadline - world.clock.now) > 0:
-        if world.is_serving or not appends:
-            appends.append(world.clients.append(concern="majority"))
-        if world.clock.wait_for(
-            lambda: appends[-1] and isinstance(appends[-1].outcome, Stored),
-            within=min(remaining, seconds(0.2 if not world.is_serving else 2.0)),
-        ):
+    """Check that a client gets an append stored in time. It retries at each new master."""
+    deadline, master, append = world.clock.now + limit, None, None
+
+    def is_stored() -> bool:
+        return append is not None and isinstance(append.outcome, Stored)
+
+    while world.clock.now < deadline:
+        is_waiting = append is not None and append.request in world.clients.waiting
+        if world.is_serving and not (is_waiting and master is world.master):
+            master, append = world.master, world.clients.append(concern="majority")
+        if world.clock.wait_for(is_stored, within=RETRY_INTERVAL):
             return
     problem = f"no append succeeds within {limit / UNITS_PER_SECOND} s {circumstance}"
     raise_violation("P9", problem + describe_nodes(world))

@@ -12,8 +12,17 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from replog.core.effects import Effect, Persist, Send, StoreEpoch
-from replog.core.events import LeaderTransferRequested
-from replog.core.messages import StreamStart, TimeoutNow, VoteResponse
+from replog.core.events import LeaderTransferRequested, LinkOpened, Received
+from replog.core.messages import (
+    CaughtUp,
+    LeaderCheck,
+    StreamStart,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+    Welcome,
+)
+from replog.core.types import LogRecency
 from tests.simulator.actions import trim
 from tests.simulator.clock import seconds
 
@@ -28,8 +37,9 @@ def ambush(world: World, node: SimNode, effects: list[Effect]) -> None:
     for moment in map(_moment, effects):
         if moment in rates and random.random() < rates[moment]:
             world.count(f"ambush: {moment}")
-            for action in (random.choice(AMBUSHES), send_requests, send_requests):
-                delay = random.randint(0, 500 if action is send_requests else 3)
+            world.clock.after(0, partial(_act_unless_over, random.choice(AMBUSHES), world, node))
+            for action in (send_requests, send_requests, send_stray_messages):
+                delay = random.randint(0, 500)
                 world.clock.after(delay, partial(_act_unless_over, action, world, node))
             return
 
@@ -81,6 +91,11 @@ def hang_disk(world: World, node: SimNode) -> None:
         node.writer.hangs_until = world.clock.now + _duration(world)
 
 
+def hang_disk_and_reconnect(world: World, node: SimNode) -> None:
+    hang_disk(world, node)
+    world.network.cut(node, world.random.choice(_others(world, node)))
+
+
 def hang_other_disks(world: World, node: SimNode) -> None:
     for other in _others(world, node):
         hang_disk(world, other)
@@ -120,12 +135,46 @@ def send_requests(world: World, node: SimNode) -> None:
             world.clients.append(concern="majority", expect=0, node=node)
 
 
-AMBUSHES = (restart_at_once, delay_messages, hang_disk, hang_other_disks, cut_off)
+def send_stray_messages(world: World, node: SimNode) -> None:
+    """Imitate former members that still campaign or lead, with logs that resemble the node's.
+
+    They never collect their votes. So they are harmless, whatever they claim.
+    """
+    random = world.random
+    for number in range(6):
+        if node.core is None or node.is_suspended or len(node.core.voters) < 2:
+            return
+        head, members = node.core.state.durable_head, node.core.members
+        own = head.epoch, head.last_id, members.sequence_number
+        recency = LogRecency(*(max(0, one + random.choice((-1, 0, 0, 1))) for one in own))
+        epoch = node.core.epoch + random.choice((-1, 0, 0, 0, 0, 0, 0, 1 - node.is_leading))
+        stray, log_id = f"stray/{number}", node.core.state.log_id
+        messages = (
+            VoteRequest(epoch, stray, recency, is_pre_vote=False),
+            VoteRequest(epoch + 1, stray, recency, is_pre_vote=True),
+            Welcome(log_id, stray, node.core.epoch - 1, "http://stray", ()),
+            *(TimeoutNow(epoch), CaughtUp(epoch), LeaderCheck(epoch, 1)),
+        )
+        [message] = random.choices(messages, (6, 6, 1, 1, 1, 1))
+        link = -world.clients.next_number()
+        node.after(0, partial(node.deliver, LinkOpened(link)))
+        node.after(0, partial(node.deliver, Received(link, message)))
+
+
+AMBUSHES = (
+    restart_at_once,
+    delay_messages,
+    hang_disk,
+    hang_disk_and_reconnect,
+    hang_other_disks,
+    cut_off,
+)
 HANDLERS = {
     "cut off": cut_off,
     "delay messages": delay_messages,
     "hang disk": hang_disk,
     "start rival campaigns": start_rival_campaigns,
     "send requests": send_requests,
+    "send stray messages": send_stray_messages,
     "kill the master": lambda world, node: restart_at_once(world, world.master),
 }

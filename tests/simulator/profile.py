@@ -96,6 +96,7 @@ ELECTION_ACTIONS: dict[str, float] = {
     "trim": 2.0,
     "read": 3.0,
     "send requests": 4.0,
+    "send stray messages": 3.0,
     "end all outages": 8.0,
     "start rival campaigns": 5.0,
     "transfer the leadership": 2.0,

@@ -37,7 +37,8 @@ class ElectionRules:
             case StoreEpoch() if self._node.core.single_voter is None and event is not None:
                 self._check_stored_vote(effect, event)
             case Send(_, VoteRequest() as request):
-                self._require(request.recency == own.recency, "a candidate names its log", request)
+                is_true = request.recency == own.recency and not own.is_writing
+                self._require(is_true, "a candidate names the end of its log", request)
                 self._require(request.accepts_loss <= own.accepts_loss, "only a flag accepts loss")
                 if request.is_pre_vote:
                     self._require(not self._has_live_leader, "a live leader is not challenged")
@@ -77,7 +78,7 @@ class ElectionRules:
         if isinstance(message, VoteRequest) and effect.owner:
             self._check_log_of(message)
         elif effect.owner:
-            is_told = isinstance(message, TimeoutNow) and message.epoch == own.epoch
+            is_told = isinstance(message, TimeoutNow) and own.is_from_leader(event.link)
             rule = "a campaign needs a pre-vote or a transfer"
             self._require(is_told or self._has_quorum(effect.epoch, is_pre_vote=True), rule, effect)
             is_eligible = own.node_id in own.voters and self._may_vote and not own.damage

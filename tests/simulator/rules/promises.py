@@ -26,9 +26,11 @@ from replog.core.events import (
     Event,
     LinkClosed,
     LinkId,
+    LinkOpened,
     LogTruncated,
     MembersChanged,
     Persisted,
+    PersistRefused,
     Received,
     Ticked,
 )
@@ -80,6 +82,8 @@ class Promises:
         self.peers: dict[LinkId, NodeId] = {}
         self.leader_link: LinkId | None = None
         self.leader_heard_at, self.pending_epoch_writes = self.now, 0
+        self.is_writing = False
+        self._dialled: set[LinkId] = set()
         self._welcomed_epochs: dict[LinkId, int] = {}
 
     @property
@@ -90,6 +94,9 @@ class Promises:
     def recency(self) -> LogRecency:
         number = self.members.sequence_number if self.members else 0
         return LogRecency(self.head.epoch, self.head.last_id, number)
+
+    def is_from_leader(self, link: LinkId) -> bool:
+        return self._welcomed_epochs.get(link) == self.epoch
 
     def require(self, is_kept: object, rule: str, *details: object) -> None:
         if not is_kept:
@@ -107,16 +114,20 @@ class Promises:
         match event:
             case Ticked(now):
                 self.now = now
-            case Received(link, Hello() as hello):
+            case LinkOpened(link, index) if index is not None:
+                self._dialled.add(link)
+            case Received(link, Hello() as hello) if link in self._dialled:
                 self.peers[link] = hello.node_id
-            case Received(link, Welcome() as welcome):
+            case Received(link, Welcome() as welcome) if welcome.epoch >= self.epoch:
                 self._welcomed_epochs[link], self.known_commit_id = welcome.epoch, 0
             case Received(self.leader_link, Heartbeat(step_down_cause="") | Batches()):
                 self.leader_heard_at = self.now
             case EpochStored():
                 self.pending_epoch_writes -= 1
             case Persisted(head):
-                self.head = head
+                self.head, self.is_writing = head, False
+            case PersistRefused():
+                self.is_writing = False
             case LogTruncated(head, version):
                 self.head = head
                 self._observe_damage((), head, version)
@@ -138,6 +149,7 @@ class Promises:
         self.damage, self._damage_version = damage, version
 
     def _forget(self, link: LinkId) -> None:
+        self._dialled.discard(link)
         self.peers.pop(link, None)
         if link == self.leader_link:
             self.leader_link = None
@@ -150,9 +162,11 @@ class Promises:
                 self._forget(link)
             case Persist(epoch=epoch):
                 self.require_durable(epoch, self.node_id)
+                self.is_writing = True
             case PersistBatches(batches) if not self.node.is_leading:
                 is_current = all(one.epoch == self.epoch for one in batches)
                 self.require(is_current, "only the current leader extends a log", self.epoch)
+                self.is_writing = True
             case StoreEpoch(epoch, owner):
                 self.require(epoch >= self.epoch, "the epoch never falls", self.epoch, effect)
                 self.epoch, self.vote = epoch, owner
@@ -184,11 +198,12 @@ class Promises:
             case Welcome():
                 self.require_durable(message.epoch, self.node_id)
             case Acknowledgement() | LogReport() | LeaderCheckAck():
-                is_current = self._welcomed_epochs.get(link) == self.epoch
-                self.require(is_current, "only the current leader is answered", self.epoch, message)
+                rule = "only the current leader is answered"
+                self.require(self.is_from_leader(link), rule, self.epoch, message)
         if isinstance(message, LogReport):
             self.require_durable(self.epoch)
             self.require_tail_reported(message)
+            self.require(not self.is_writing, "a report names the end of the log", message)
             self.leader_link = link
         if isinstance(message, Acknowledgement | LogReport):
             self._check_stored(message)
