@@ -10,7 +10,7 @@ x-container: &container
     driver: json-file
     options: {max-size: 10m, max-file: "3"}
 
-# Add the settings of all nodes here, such as REPLOG_KEEP_AGE: 30d.
+# Add the settings of all nodes here, such as REPLOG_ELECTION_TIMEOUT: 5.
 x-settings: &settings
   REPLOG_HOST: "" # node.toml has the address
   REPLOG_LOG_LEVEL: ${LOG_LEVEL:-info}
