@@ -73,7 +73,7 @@ class Systemd:
                 self._environment.update(word.split("=", 1) for word in assignments)
             case ("unset-environment", *names):
                 for name in names:
-                    del self._environment[name]
+                    self._environment.pop(name, None)
             case ("daemon-reload",):
                 pass
             case _:
