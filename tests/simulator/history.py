@@ -6,6 +6,7 @@ PURE.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from unittest.mock import patch
 
 from replog.core.effects import Stored
 from tests.simulator import actions, availability, elections
@@ -39,6 +40,7 @@ class Outcome:
     trace_hash: str | None
 
 
+@patch("replog.storage.files._BLOCK_BYTES", 64)  # Most segments are smaller than a real block.
 def run(
     seed: int,
     *,

@@ -163,6 +163,8 @@ class Checker:
         """Check that data truncated from a log is durably stored in the quarantine (R14)."""
         record = self.nodes[name]
         before = {end for last_id, end in record.view.ends.items() if last_id > self.trimmed_id}
+        # A node may truncate committed entries that it cannot read, but it must keep their bytes.
+        had_intact_bytes, record.has_intact_bytes = record.has_intact_bytes, False
         self.check_disk(name)
         truncated = before.difference(record.view.ends.values())
         record.truncated_hashes |= truncated
@@ -170,7 +172,7 @@ class Checker:
         quarantined = [bytes(file.durable) for _, file in record.disk.durable_files(QUARANTINE)]
         if not record.view.last_id and record.view.is_intact:  # the node discarded its whole log
             record.visible_id = record.visible_id_before_kill = record.read_floor_id = 0
-        for each in truncated if not record.is_corrupt else ():
+        for each in truncated if had_intact_bytes or not record.is_corrupt else ():
             if not any(each.hex().encode() in file for file in quarantined):
                 raise_violation(
                     "R14", f"{name} truncated {self.batches[each]} without quarantining it"

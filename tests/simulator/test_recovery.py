@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from replog.core.effects import Stored, TruncateLog
+from replog.core.effects import Stored
 from replog.core.errors import DamagedLogError
 from replog.core.events import TrimRequested
 from replog.core.leader.progress import LinkState
@@ -22,7 +22,7 @@ from tests.simulator import backups
 from tests.simulator.actions import trim
 from tests.simulator.clock import seconds
 from tests.simulator.history import check_recovery
-from tests.simulator.invariants import SEGMENTS
+from tests.simulator.invariants import QUARANTINE, SEGMENTS
 from tests.simulator.profile import quiet_profile
 from tests.simulator.rng import FastRandom
 from tests.simulator.scenarios import (
@@ -505,7 +505,7 @@ def test_tail_with_corruption_and_a_bad_block_is_replaced_in_a_log_with_a_consum
     corrupt_entry(world, node, corrupt_id)
     node.disk.add_bad_block(f"{SEGMENTS}/{last.name}", last.stop - 1, last.stop)
     start_nodes(world, [node])
-    assert node.core.state.repair.unreadable_range.last_id is None
+    assert [(one.is_read_error, one.last_id) for one in node.core.state.damage] == [(True, None)]
     wait_until(world, lambda: not node.core.state.damage, within_s=5.0)
 
 
@@ -558,8 +558,7 @@ def test_repair_during_read_errors_keeps_the_entries_after_a_second_damaged_rang
     recover_without_an_operator(world)
 
 
-@pytest.mark.parametrize("is_checked_first", [False, True])
-def test_follower_does_not_truncate_a_range_that_has_become_readable(is_checked_first) -> None:
+def test_follower_keeps_an_unreadable_range_that_it_truncates() -> None:
     """The range has committed entries, and ends with some that the master does not have."""
     world = cluster(has_failover=False, entries=3, segment_bytes_max=100_000)
     master, (node, other) = world.master, world.secondaries
@@ -569,31 +568,27 @@ def test_follower_does_not_truncate_a_range_that_has_become_readable(is_checked_
     wait_until(world, lambda: node.core.state.durable_head.last_id == 8)
     world.faults.lose_power(master)
     master.sync_hook = None
-    probe_disk, submit = node.writer.probe_disk, node.writer.submit
-
-    def submit_after_a_check(job) -> None:
-        if is_checked_first and isinstance(job, TruncateLog):
-            probe_disk()
-        submit(job)
-
-    # The periodic check comes too late for the core's decision.
-    node.writer.probe_disk, node.writer.submit = lambda: None, submit_after_a_check
-    fail_all_reads(world, [node])
+    [(name, file)] = node.disk.cached_files(SEGMENTS)
+    content = bytes(file.cached)
+    node.disk.add_bad_block(f"{SEGMENTS}/{name}", 0, len(content))
+    world.checker.mark_unreadable(node.name, is_intermittent=True)
     find_damage(world, node)
-    node.disk.read_error = None
     recover_without_an_operator(world)
+    assert [file.durable for _, file in node.disk.durable_files(QUARANTINE)] == [content]
 
 
-def test_serving_master_is_whole_again_if_its_tail_becomes_readable_before_a_truncation() -> None:
+def test_serving_master_is_whole_again_if_its_tail_becomes_readable_after_a_failed_truncation():
     world = cluster(has_failover=False)
     master = world.master
-    master.writer.probe_disk = lambda: None
     fail_all_reads(world, [master])
     master.disk.unreadable_paths = (f"{SEGMENTS}/{master.disk.cached_files(SEGMENTS)[-1][0]}",)
     master.directory.log._recover(frozenset())  # A repair does this, and sees a lost tail.
+    master.disk.read_error = errno.ESTALE
+    wait_until(world, lambda: master.core.leader.disk_error)
     master.disk.read_error = None
-    wait_until(world, lambda: master.core.single_voter.needs_all_reports)
+    master.writer.probe_disk()
     recover_without_an_operator(world)
+    assert "truncation refused" in world.counts
     assert "truncated to quarantine" not in world.counts
 
 

@@ -100,6 +100,10 @@ class FaultyFilesystem:
         self.note("rename", target)
         self.inner.rename(source, target)
 
+    def link(self, source, target):
+        self.note("link", target)
+        self.inner.link(source, target)
+
     def remove(self, path):
         self.note("remove", path)
         self.inner.remove(path)

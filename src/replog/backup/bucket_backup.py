@@ -99,7 +99,7 @@ class BucketView:
     """
 
     sync_count = 0
-    make_directory = rename = remove = sync_directory = lock = _refuse_write
+    make_directory = rename = link = remove = sync_directory = lock = _refuse_write
     derived_files = drop_cached_pages = _refuse_write
 
     def __init__(self, bucket: Bucket, *, omits_archived: bool = False) -> None:

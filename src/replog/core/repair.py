@@ -67,11 +67,6 @@ class LogRepair:
         return self.damage[0].first_id if self.damage else None
 
     @property
-    def unreadable_range(self) -> Damage | None:
-        """The first damaged range if a read error caused it, which may pass."""
-        return self.damage[0] if self.damage and self.damage[0].is_read_error else None
-
-    @property
     def missing_through_id(self) -> EntryId:
         """The last id in the oldest segment files that this node has lost; 0 if it lost none."""
         return (

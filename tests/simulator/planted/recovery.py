@@ -19,6 +19,7 @@ from replog.node.completeness import Completeness
 from replog.node.disk_jobs import DiskJobs
 from replog.node.read_jobs import ReadJobs
 from replog.storage import log, repair
+from replog.storage.files import DataFiles
 from replog.storage.log import Log
 from replog.storage.recovery import recovery
 from tests.simulator.planted.bug import ONLY_A_SINGLE_VOTER_RECOVERS, PlantedBug, edit
@@ -243,9 +244,9 @@ BUGS = (
         test=f"{SCENARIOS}test_wait_for_all_copies_ends_when_the_master_has_restored_its_segment",
     ),
     PlantedBug(
-        "truncate a range without reading it again",
-        "R13",
-        edit(DiskJobs, "_apply_change", "unreadable is not None", "False"),
-        test=f"{SCENARIOS}test_follower_does_not_truncate_a_range_that_has_become_readable",
+        "truncate bytes that cannot be read without keeping them",
+        "R14",
+        edit(DataFiles, "_link_file", "self.filesystem.link(self.path(name), path)", "pass"),
+        test=f"{SCENARIOS}test_follower_keeps_an_unreadable_range_that_it_truncates",
     ),
 )  # fmt: skip

@@ -427,7 +427,7 @@ class Handshake:
         self._is_truncating = True
         if self._state.leader_link is not None:
             self._state.phase = LinkPhase.PREPARING_REPORT
-        out.append(TruncateLog(to, is_trimmed, is_uncommitted, self._state.repair.unreadable_range))
+        out.append(TruncateLog(to, is_trimmed, is_uncommitted))
 
     def handle_truncate_refused(self) -> None:
         """Allow a new `LogReport` after a truncation was refused because the damage has changed."""

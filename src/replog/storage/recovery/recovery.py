@@ -447,6 +447,9 @@ def _truncate_torn_tail(disk: DataFiles, tail: Tail, end: BatchBoundary) -> Trun
     """Copy a torn tail to the quarantine, then truncate or delete its file."""
     name = tail.file.name
     quarantined = disk.copy_to_quarantine([tail.file_range], reason="torn-tail")
+    if any(copy.is_linked for copy in quarantined):
+        disk.discard_copies(quarantined)
+        raise OSError(errno.EIO, f"{name} gave different results when it was read again")
     if tail.offset == 0:
         disk.remove(name)
     else:

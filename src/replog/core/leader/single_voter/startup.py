@@ -780,7 +780,7 @@ class SingleVoter:
         if self.adoption.best_donor(end) is not None:
             self._is_truncating = True
             self._mark_tail_lost(out)
-            out.append(TruncateLog(damage.before, unreadable=self.state.repair.unreadable_range))
+            out.append(TruncateLog(damage.before))
 
     def _handle_tail_truncated(self, event: LogTruncated, out: list[Effect]) -> None:
         """Open a new epoch after a corrupt tail was truncated, to fetch the lost entries again."""
