@@ -22,8 +22,8 @@ START_FAILED = "start-failed"
 
 ACCESS_LOGGER = "replog.access"
 """The logger of the access log, which has its own setting and ignores the log level."""
-ACCESS_EVENT = "request"
-"""The `event` of the record of one request."""
+ACCESS_EVENT, REFUSALS_EVENT = "request", "refusals"
+"""The `event` of the record of one request, and of a count of requests with invalid tokens."""
 
 _COLOURS = {logging.DEBUG: "2", logging.WARNING: "33", logging.ERROR: "31", logging.CRITICAL: "31"}
 

@@ -125,6 +125,21 @@ def test_routine_requests_are_not_recorded(cluster):
     assert user.records() == []
 
 
+def test_attempts_on_the_consumer_of_another_token_are_recorded(cluster):
+    owner, other, limited = (User(cluster, roles) for roles in ("append", "append", "append:a/"))
+    consumer = f"/consumers/{owner.name}"
+    owner.send("PUT", consumer, {"handled_id": 0})
+    other.send("POST", consumer, {"holder": "intruder"})
+    limited.send("PUT", consumer, {"handled_id": 1, "lease": "1-1-0"})
+    limited.send("DELETE", consumer)
+
+    assert summary(other.records()) == [("acquire_lease", {"owner": owner.name}, 200)]
+    assert summary(limited.records()) == [
+        ("commit_offset", {"refused": "not-owner"}, 409),
+        ("delete_consumer", {"refused": "not-owner"}, 404),
+    ]
+
+
 def test_every_read_of_entries_is_recorded_once(cluster):
     user = User(cluster, "read")
     paths = ["/logs", "/logs", "/logs/1", "/logs?last=1&with=time", "/topics", "/segments"]

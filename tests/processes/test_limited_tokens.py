@@ -29,7 +29,7 @@ VOLATILE_FIELDS = frozenset(
     {"epoch", "last_epoch", "log_epoch", "number", "votes", "lease", "events", "seconds", "since"}
     | {"last_contact_s", "heard_s", "heard_ms_ago", "late_ms"}
 )
-"""The JSON fields that depend on the clock, or on the elections since the first start."""
+"""The JSON fields that depend on the clock, or count all elections or leases."""
 VOLATILE_HEADERS = ("date", "log-lag")
 
 
@@ -195,7 +195,8 @@ class Customers:
             wait_until(
                 lambda: self.ask("admin", "PUT", "/members/master", body)[0] == 200, "transfer"
             )
-        for name, roles in (("acme", LIMITED[0]), (other, other)):
+        further = [(f"{other}{number}", other) for number in range(3 * (other == "beta"))]
+        for name, roles in (("acme", LIMITED[0]), (other, other), *further):
             path, body = f"/consumers/siem:{name}", {"holder": f"{name}.example"}
             assert self.ask(roles, "POST", path, body)[0] == 200
         self.ask("admin", "GET", "/logs?where=rare=none")
@@ -277,3 +278,19 @@ def test_limited_token_cannot_tell_two_logs_apart(tmp_path, has_failover):
     own = {key[2]: value for key, value in limited[0].items() if key[:2] == (LIMITED[0], "GET")}
     assert re.findall(r"siem:\w+", str(own["/consumers"])) == ["siem:acme"]
     assert {own[path][0] for path in ("/health", "/members", "/cluster", "/origins")} == {200}
+
+
+def test_limited_token_cannot_use_the_key_of_a_delivery_to_another_topic(tmp_path):
+    customers = Customers(tmp_path, has_failover=False)
+    with customers.cluster as cluster:
+        cluster.start_all()
+        for token, topic in (("admin", "beta/hr"), (LIMITED[0], "acme/hr")):
+            path = f"/ingest/{topic}?dedupe=body"
+            assert customers.ask(token, "POST", path, {"fired": "bob"})[0] == 200
+        [segment] = cluster.master.segment_files()
+        used = re.search(r"ingest-[0-9a-f]+", segment.read_text())[0]
+
+        for key, status in ((used, 403), (f"ingest-{'0' * 32}", 403), ("ingest-job-7", 200)):
+            target, body = f"/logs?topic=acme/a&key={key}", {"message": "x"}
+            assert customers.ask(LIMITED[0], "POST", target, body)[0] == status
+            assert customers.ask(LIMITED[0], "GET", f"/logs/3/acks?key={key}")[0] == status

@@ -9,6 +9,7 @@ and a trim could not be recorded on a full disk.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 import re
@@ -24,7 +25,7 @@ from replog.credentials.tokens import Right
 from replog.http.auth import Access, Sender
 from replog.http.request_parser import RequestHead
 from replog.http.routing import SAFE_METHODS, Route
-from replog.observability import ACCESS_EVENT, ACCESS_LOGGER
+from replog.observability import ACCESS_EVENT, ACCESS_LOGGER, REFUSALS_EVENT
 
 log = logging.getLogger(ACCESS_LOGGER)
 
@@ -34,6 +35,9 @@ REFUSAL_INTERVAL_S: Final = 60.0
 """An address gets one record per interval for its invalid tokens, and one that counts the rest."""
 REFUSED_ADDRESSES_MAX: Final = 1000
 """Further addresses in one interval are counted together, because an attacker may have many."""
+
+READ_DELAY_S: Final = 0.1
+"""The records of reads are written together, because waking the output thread costs the most."""
 
 VALUE_CHARACTERS_MAX: Final = 300
 
@@ -102,6 +106,8 @@ class AccessLog:
         self.records_reads = records_reads
         self._refusals: Counter[tuple[str, Sender] | None] = Counter()
         """The requests without a valid token in this interval. None counts further addresses."""
+        self._unwritten: list[tuple[AccessRecord, str, int | None]] = []
+        """The records that wait for `flush`, each with its address and status."""
 
     def begin(self, head: RequestHead) -> AccessRecord | None:
         """Return the record of a request that starts now, or None if only a refusal needs one.
@@ -131,7 +137,16 @@ class AccessLog:
             is_challenge = sender.state == "none" and head.method in SAFE_METHODS
             if is_challenge or not self._is_first_refusal(address, sender):
                 return
-        _write(record, address, status)
+        self._unwritten.append((record, address, status))
+        if is_refused or head.method not in SAFE_METHODS:
+            self.flush()
+        elif len(self._unwritten) == 1:
+            asyncio.get_running_loop().call_later(READ_DELAY_S, self.flush)
+
+    def flush(self) -> None:
+        for record, address, status in self._unwritten:
+            _write(record, address, status)
+        self._unwritten.clear()
 
     def end_interval(self) -> None:
         """Report the refusals that were only counted. Call this every `REFUSAL_INTERVAL_S`."""
@@ -142,7 +157,7 @@ class AccessLog:
                     "refused %d more requests from %s",
                     omitted,
                     f"{address} by {sender}" if key else "other addresses",
-                    extra={"event": "refusals", **_sender_fields(sender)}
+                    extra={"event": REFUSALS_EVENT, **_sender_fields(sender)}
                     | {"address": address, "count": omitted},
                 )
         self._refusals.clear()

@@ -22,7 +22,7 @@ from replog.http.api_schema import (
     integer_parameter,
     seconds_parameter,
 )
-from replog.http.auth import HIDDEN_HASH, Access
+from replog.http.auth import HIDDEN_HASH, Access, refuse_ingest_keys
 from replog.http.bodies.body import discard_body
 from replog.http.limits import Limits
 from replog.http.peers.forwarding import (
@@ -158,7 +158,8 @@ class AcksRoute:
         entry_id = EntryId(_ID_PARAMETER.parse_or_raise(scope["path_params"]["id"]))
         params = PARAMETERS.parse(scope["query_string"])
         concern, wait_s = WRITE_CONCERN_PARAMETER(params), _WAIT_PARAMETER(params) or 0.0
-        key = _KEY_PARAMETER(params)
+        key, holder = _KEY_PARAMETER(params), self._access.holder(dict(headers))
+        refuse_ingest_keys(holder, [key])
         clock = asyncio.get_running_loop().time
         started_at = clock()
 
@@ -177,10 +178,8 @@ class AcksRoute:
             is_repeatable=True,
         )
         body = response.body
-        if not self._access.holder(dict(headers)).sees_other_topics:
-            body = _HASH_FIELD.sub(
-                rb"\g<1>" + HIDDEN_HASH.encode(), body
-            )  # The length is the same.
+        if not holder.sees_other_topics:  # The body keeps its length.
+            body = _HASH_FIELD.sub(rb"\g<1>" + HIDDEN_HASH.encode(), body)
         await send_response(send, response.status, response.headers, body)
 
     async def _serve_locally(

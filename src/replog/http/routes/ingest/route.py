@@ -388,6 +388,7 @@ class IngestRoute:
             keys=() if batch.key is None else expand_batch_key(batch.key, count),
             # One record may exceed the limit of a batch. The master then accepts it only alone.
             is_batch=count > 1 or size <= self._limits.batch_body_bytes_max,
+            is_ingested=True,
             topics=(progress.delivery.topic,) * count,
         )
         if not progress.is_pending:
