@@ -218,7 +218,8 @@ class Pods:
         for one in container["env"]:
             value = one.get("value", variables.get(one["name"]))
             variables[one["name"]] = re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], value)
-        data, secret_directory, temporary = (one["mountPath"] for one in container["volumeMounts"])
+        paths = [one["mountPath"] for one in container["volumeMounts"]]
+        data, secret_directory, temporary, *_ = paths
         (self._directory / secret).chmod(0o644)
         name, [program, *arguments] = self.name(number), container["command"]
         self._cleanup.callback(remove_container_and_volume, name)

@@ -26,7 +26,12 @@ spec:
               envFrom:
                 - secretRef: {name: replog-backup} # REPLOG_URL, REPLOG_TOKEN and REPLOG_CA
                 - secretRef: {name: replog-bucket} # BUCKET_URL and the AWS_ variables
+              volumeMounts:
+                - {name: bucket-ca, mountPath: /etc/bucket, readOnly: true}
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
                 capabilities: {drop: [ALL]}
+          volumes:
+            - name: bucket-ca # for AWS_CA_BUNDLE, if the bucket has a private CA
+              configMap: {name: replog-bucket-ca, optional: true}

@@ -39,7 +39,7 @@ spec:
           imagePullPolicy: IfNotPresent
           # A pod joins if its volume is new. Its DNS name can take a while to appear.
           # The first pod lists all the others, so that it asks each for the log before it creates one.
-          # The file `take-over` makes one start continue from this volume alone.
+          # The files `take-over` and `accept-loss` pass those options to one start.
           command:
             - sh
             - -ec
@@ -59,6 +59,7 @@ spec:
                 fi
               fi
               if rm /data/take-over 2>/dev/null; then export REPLOG_ROLE=master REPLOG_TAKE_OVER=true; fi
+              if rm /data/accept-loss 2>/dev/null; then export REPLOG_ROLE=master REPLOG_ACCEPT_LOSS=true; fi
               exec replog serve --config /data/node.toml
           env:
             - name: POD
@@ -101,11 +102,14 @@ spec:
             - {name: data, mountPath: /data}
             - {name: cluster, mountPath: /etc/replog, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            - {name: bucket-ca, mountPath: /etc/bucket, readOnly: true}
       volumes:
         - name: cluster
           secret: {secretName: replog-cluster, defaultMode: 0440}
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: 64Mi}
+        - name: bucket-ca # for a restore from a bucket that has a private CA
+          configMap: {name: replog-bucket-ca, optional: true}
   volumeClaimTemplates:
     - metadata:
         name: data
