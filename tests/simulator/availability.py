@@ -6,11 +6,15 @@ PURE.
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
+
+from msgspec import structs
 
 from replog.core.effects import Stored
-from replog.core.events import DelayChanged, LeaderTransferRequested
-from replog.core.types import Tick
-from tests.simulator.actions import isolate_master
+from replog.core.events import DelayChanged, LeaderTransferRequested, Received
+from replog.core.messages import VoteRequest
+from replog.core.types import LogRecency, Tick
+from tests.simulator.actions import isolate_master, trim
 from tests.simulator.clock import UNITS_PER_SECOND, seconds
 from tests.simulator.shell import SimNode
 from tests.simulator.trace import describe_nodes
@@ -64,12 +68,11 @@ def check_availability(world: World) -> None:
     voters = [world.membership.node_of(one) for one in sorted(world.membership.committed.voters)]
     followers = [node for node in voters if node is not world.master]
     minority = world.random.sample(followers, len(followers) // 2)
-    if minority and not world.profile.ambush_rates:
-        _check_failover(world, minority)
-    elif minority:
-        _check_disturbed_minority(world, minority)
-        _check_failed_transfer(world, minority[0])
-        _check_failover(world, minority)
+    if not minority:
+        return
+    if world.profile.is_about_elections:
+        world.random.choice((_check_disturbed_minority, _check_operations))(world, minority)
+    _check_failover(world, minority)
 
 
 def _check_disturbed_minority(world: World, minority: list[SimNode]) -> None:
@@ -98,13 +101,20 @@ def _check_disturbed_minority(world: World, minority: list[SimNode]) -> None:
     while world.clock.now < end:
         world.run_for(end - world.clock.now if is_idle else seconds(1.0))
         _require_append(world, COMMIT_TIME_MAX, "while a minority is disturbed")
-    if not master.is_leading or master.core.epoch != epoch:
-        raise_violation("P9", f"a minority deposed {master.name}{describe_nodes(world)}")
+    _require(world, master.is_leading and master.core.epoch == epoch, "a minority deposed a master")
 
 
-def _check_failed_transfer(world: World, transferee: SimNode) -> None:
-    world.add_trace(transferee, "* hears nothing of a transfer")
-    master = world.master
+def _check_operations(world: World, minority: list[SimNode]) -> None:
+    """Check that transfers and a trim take effect quickly, and that a failed transfer ends."""
+    master, transferee, checker = world.master, minority[0], world.checker
+    world.count("availability: operations")
+    for node in (transferee, master):
+        world.master.deliver(LeaderTransferRequested(node.node_id))
+        world.run_for(COMMIT_TIME_MAX * 3)
+        _require(world, node.is_leading, f"{node.name} does not take over")
+    trim(world, checker.committed_id)  # This also repeats the requests that were lost.
+    world.run_for(seconds(1.5))
+    _require(world, transferee.directory.log.first_id > checker.trimmed_id, "a trim is not applied")
     world.network.pause(master.name, transferee.name)
     master.deliver(LeaderTransferRequested(transferee.node_id))
     _require_append(world, TRANSFER_TIME_MAX, "after a failed transfer")
@@ -128,8 +138,21 @@ def _check_failover(world: World, minority: list[SimNode]) -> None:
     else:
         isolate_master(world, master)
     world.count("availability: failover")
+    for node in world.membership.nodes:
+        if node.is_following:
+            _keep_asking_for_votes(node)
     _require_append(world, timeout + ELECTION_TIME_MAX, "after the loss of the master")
     world.run_for(timeout // 3)  # An isolated master must step down.
+
+
+def _keep_asking_for_votes(node: SimNode) -> None:
+    """Imitate candidates that can never win, and so must not hold back one that can."""
+    epoch = node.core.epoch
+    stale = VoteRequest(epoch, "stale/1", LogRecency(0, 0, 0), is_pre_vote=False)
+    deaf = VoteRequest(epoch + 1, "z/1", LogRecency(epoch, 10**6, 0), is_pre_vote=True)
+    for request in (stale, structs.replace(stale, epoch=epoch + 1, is_pre_vote=True), deaf):
+        node.deliver(Received(-node.world.clients.next_number(), request))
+    node.after(seconds(0.25), partial(_keep_asking_for_votes, node))
 
 
 def _keep_down(world: World, nodes: list[SimNode]) -> None:
@@ -152,4 +175,9 @@ def _require_append(world: World, limit: int, circumstance: str) -> None:
         if world.clock.wait_for(is_stored, within=RETRY_INTERVAL):
             return
     problem = f"no append succeeds within {limit / UNITS_PER_SECOND} s {circumstance}"
-    raise_violation("P9", problem + describe_nodes(world))
+    _require(world, is_stored(), problem)
+
+
+def _require(world: World, condition: object, problem: str) -> None:
+    if not condition:
+        raise_violation("P9", problem + describe_nodes(world))

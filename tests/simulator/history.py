@@ -96,7 +96,7 @@ def _simulate(world: World) -> None:
     if not world.profile.is_capped:
         _check_safety(world)
         return
-    if world.profile.ambush_rates:
+    if world.profile.is_about_elections:
         availability.check_majority_recovers(world)
     check_recovery(world)
     if world.profile.has_failover:

@@ -197,6 +197,10 @@ class Profile:
     ambush_rates: dict[str, float] = field(default_factory=dict)
     replay_rate: float = 0.0
 
+    @property
+    def is_about_elections(self) -> bool:
+        return bool(self.ambush_rates)
+
 
 def draw_profile(
     random: Random,
@@ -264,7 +268,7 @@ def focus_on_elections(random: Random, profile: Profile) -> Profile:
     weights = ELECTION_ACTIONS | (ELECTION_LOSSES if random.random() < 0.3 else {})
     return replace(
         profile,
-        spares=random.randint(0, NODES_MAX - 1 - profile.secondaries),
+        spares=min(1, NODES_MAX - 1 - profile.secondaries),
         starts_after_bootstrap=True,
         election_timeouts_s=(1.6,),
         steps=random.randint(*STEPS_LONG),

@@ -134,18 +134,6 @@ def test_the_epoch_stays_when_a_hung_voter_of_an_older_release_grants_pre_votes(
     await_successor(world, old, within_s=10.0)
 
 
-def test_the_epoch_stays_when_the_only_healthy_voter_keeps_restarting() -> None:
-    world = cluster(3)
-    epoch, (hung, healthy) = highest_epoch(world), followers(world)
-    world.disk_faults = {hung: DiskFault.HUNG}
-    world.stop(world.master.name, power=False)
-    for _ in range(10):
-        world.run(3.0)
-        world.stop(healthy, power=False)
-        world.start(healthy)
-    assert highest_epoch(world) - epoch <= 2
-
-
 def test_a_take_over_revives_a_cluster_whose_epoch_ran_away() -> None:
     world = cluster(4)
     for name, node in world.nodes.items():
@@ -183,18 +171,6 @@ def test_a_removal_waits_while_the_remaining_voters_have_no_majority() -> None:
     assert isinstance(world.outcomes[b"stored"][0], Stored)
     world.start(failed)
     world.run_until(lambda: len(voters(world)) == 2)
-
-
-def test_a_membership_is_committed_only_once_a_majority_has_stored_it() -> None:
-    world = cluster(7)
-    leader = world.master.core.leader
-    leaving, slow = followers(world)
-    world.disk_faults = {slow: DiskFault.HUNG}
-    world.deliver(world.master, MemberChangeRequested(remove_node_id=leaving))
-    world.run(1.0)
-    assert (len(leader.members.nodes), len(leader.committed_members.nodes)) == (2, 3)
-    world.disk_faults.clear()
-    world.run_until(lambda: leader.committed_members == leader.members, within_s=1.0)
 
 
 @pytest.mark.slow

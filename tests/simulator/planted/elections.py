@@ -8,11 +8,53 @@ from __future__ import annotations
 from replog.core.leader.held_responses import HeldResponses
 from replog.core.leader.leader import Leader
 from replog.core.leader.reads import LeaderReads
+from replog.core.raft import Raft
+from replog.node import bootstrap
 from tests.simulator.planted.bug import PlantedBug, edit
 
+NEEDS_VOTES = "a fixed master has no voters"
 NEEDS_LEADER_CHECKS = "a fixed master makes no leader checks"
 
+BROKEN_RULES = {
+    "forget a vote in a restart": edit(
+        bootstrap,
+        "stored_state",
+        "=state.epoch_owner",
+        "=None if log.members else state.epoch_owner",
+    ),
+    "count a vote of an earlier epoch": edit(
+        Raft, "_handle_vote_response", "or vote.epoch != self.epoch + is_pre_vote", ""
+    ),
+    "vote for the longest log": edit(
+        Raft,
+        "_handle_vote_request",
+        "recency >= self._log_recency",
+        "recency[1] >= self._log_recency[1]",
+    ),
+    "commit an earlier epoch by counting copies": edit(
+        Leader,
+        "advance_commit_index",
+        "match >= self._noop_sort_key",
+        "match[0] >= self._noop_sort_key[0]",
+    ),
+    "trim before the commit": edit(Leader, "tick", " and self.can_change_membership", ""),
+    "change the membership before the last change is committed": edit(
+        Leader, "_maybe_change_membership", "self.can_change_membership", "self.is_serving"
+    ),
+    "return a read index before the first commit": edit(
+        LeaderReads, "handle_read_index", "not self._leader.knows_commit_index", "False"
+    ),
+    "never abort a transfer": edit(
+        Leader, "_continue_transfer", "self._transfer_deadline = None", "pass"
+    ),
+}
+"""At least one bug for each module of `rules`, and for `availability`."""
+
 BUGS = (
+    *(
+        PlantedBug(name, "Raft", plant, not_with_fixed_master=NEEDS_VOTES)
+        for name, plant in BROKEN_RULES.items()
+    ),
     PlantedBug(
         "commit without a majority",
         "R7",

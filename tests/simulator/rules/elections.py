@@ -20,16 +20,22 @@ class ElectionRules:
     def __init__(self, promises: Promises) -> None:
         self._own, self._node, self._require = promises, promises.node, promises.require
         self._timeout = ticks(self._node.world.election_timeouts_s[self._node.name])
+        self._quiet_until = 0
+        """The end of the election timeout that began with this process's last vote."""
+        self._sender: NodeId | None = None
         self._candidates: dict[LinkId, NodeId] = {}
         self._grants: defaultdict[tuple[int, bool], dict[NodeId, VoteResponse]] = defaultdict(dict)
         """The votes that this process has received, by epoch and by whether they are pre-votes."""
 
     def observe(self, event: Event | None) -> None:
+        self._sender = self._own.peers.get(event.link) if isinstance(event, Received) else None
         match event:
+            case Received(_, Welcome()):
+                self._quiet_until = 0
             case Received(link, VoteRequest() as request):
                 self._candidates[link] = request.candidate
-            case Received(link, VoteResponse(is_granted=True) as vote) if link in self._own.peers:
-                self._grants[vote.epoch, vote.is_pre_vote][self._own.peers[link]] = vote
+            case Received(_, VoteResponse(is_granted=True) as vote) if self._sender:
+                self._grants[vote.epoch, vote.is_pre_vote][self._sender] = vote
 
     def check(self, effect: Effect, event: Event | None) -> None:
         own = self._own
@@ -42,9 +48,12 @@ class ElectionRules:
                 self._require(request.accepts_loss <= own.accepts_loss, "only a flag accepts loss")
                 if request.is_pre_vote:
                     self._require(not self._has_live_leader, "a live leader is not challenged")
+                    self._require(own.now >= self._quiet_until, "a voter lets its candidate win")
                 else:
                     own.require_durable(request.epoch, own.node_id)
             case Send(link, VoteResponse(is_granted=True) as vote):
+                is_open = not (vote.is_pre_vote or vote.epoch in own.welcomed_epochs.values())
+                self._quiet_until = own.now + self._timeout if is_open else 0
                 if vote.is_pre_vote:
                     self._require(not self._has_live_leader, "a live leader is not challenged")
                     could_vote = vote.epoch > own.epoch and not own.pending_epoch_writes
@@ -145,9 +154,9 @@ class ElectionRules:
                 is_free = epoch == own.epoch and not own.vote and not own.has_lost_tail
                 is_withheld = is_free and self._deserves_vote(message)
                 self._require(not is_withheld, "a free vote goes to a recent log", message)
-            case VoteResponse(voter_epoch=epoch) | Refusal(epoch=epoch) if event.link in own.peers:
-                epoch *= isinstance(message, VoteResponse) or self._node.is_leading
-            case Hello(epoch=epoch) if own.peers.get(event.link) in own.voters:
+            case VoteResponse(voter_epoch=epoch) | Hello(epoch=epoch) if self._sender in own.voters:
+                pass
+            case Refusal(epoch=epoch) if self._sender and self._node.is_leading:
                 pass
             case _:
                 return

@@ -12,6 +12,7 @@ from replog.core.effects import Effect, Persist, Send, StoreCommitId, Trim
 from replog.core.events import (
     BatchesSent,
     Event,
+    LeaderTransferRequested,
     LinkId,
     MemberChangeRequested,
     MembersChanged,
@@ -33,7 +34,7 @@ from replog.core.messages import (
     TimeoutNow,
 )
 from replog.core.timeouts import derive_timeouts
-from replog.core.types import TAKE_OVER_EPOCH_STEP, Head, NodeId
+from replog.core.types import TAKE_OVER_EPOCH_STEP, Head, NodeId, ticks
 from tests.simulator.rules.promises import Promises
 
 
@@ -74,7 +75,7 @@ class LeadershipRules:
         self._streams: dict[LinkId, Stream] = {}
         self._removals: set[NodeId | None] = set()
         self._heard_at: dict[NodeId, int] = dict.fromkeys(promises.peers.values(), promises.now)
-        self._quorum_heard_at = promises.now
+        self.started_at = self._quorum_heard_at = self._transfer_ends_at = promises.now
 
     @property
     def voters(self) -> frozenset[NodeId]:
@@ -139,6 +140,8 @@ class LeadershipRules:
                 )
             case MembersChanged(members):  # A single voter also adopts and repairs batches.
                 self.members = members
+            case LeaderTransferRequested() if not self.is_alone:
+                self._transfer_ends_at = own.now + ticks(1.0)
             case MemberChangeRequested():
                 self._removals.add(event.remove_node_id)
 
@@ -168,6 +171,8 @@ class LeadershipRules:
             case Persist(messages=messages, members=members):
                 is_allowed = self.knows_commit_index or not messages
                 self._require(is_allowed, "entries wait for the epoch's first commit")
+                is_allowed = self._own.now >= self._transfer_ends_at or not (messages or members)
+                self._require(is_allowed, "the log does not grow during a transfer", effect)
                 if members is not None:
                     self._check_membership(members)
             case Trim(first_id):
@@ -212,20 +217,21 @@ class LeadershipRules:
         else:
             rule = "a membership change waits for the last one and for the epoch's first commit"
             self._require(self._is_membership_committed, rule, old, new)
-            if old.nodes:
-                self._check_change(old, new)
+            self._check_change(old, new)
         self._previous_members, self._previous_number = self.members, self._membership_number
         self.members, self._membership_number = new, len(self._heads)
         if len(old.voters) <= 1:
-            self._quorum_heard_at = own.now
+            self.started_at = self._quorum_heard_at = own.now
 
     def _check_change(self, old: Members, new: Members) -> None:
-        self._require(len(old.voters ^ new.voters) <= 1, "one voter changes at a time", old, new)
-        streams = self._matched_streams()
-        for node in new.voters - old.voters:
+        is_single = len(old.voters ^ new.voters) <= 1 or not old.nodes
+        self._require(is_single, "one voter changes at a time", old, new)
+        streams, head = self._matched_streams(), self._own.head
+        for node in new.voters - self.voters:
             stream = streams.get(node)
-            is_ready = stream and stream.stored.epoch == self._own.head.epoch
-            is_ready = is_ready and stream.sent == self._own.head and old.get(node)
+            is_ready = stream and stream.sent == head
+            if is_ready and old.nodes:
+                is_ready = old.get(node) and stream.stored.epoch == head.epoch
             self._require(is_ready, "only a learner that has caught up is promoted", node, stream)
         for member in (one for one in old.nodes if new.get(one.node_id) is None):
             is_replaced = any(one.peer_url == member.peer_url for one in new.nodes)

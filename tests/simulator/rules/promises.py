@@ -14,6 +14,7 @@ from replog.core.effects import (
     Persist,
     PersistBatches,
     Send,
+    StoreCommitId,
     StoreEpoch,
     StoreLogId,
     StoreMemberUrls,
@@ -44,6 +45,7 @@ from replog.core.messages import (
     LeaderCheckAck,
     LogReport,
     Message,
+    StreamStart,
     VoteResponse,
     Welcome,
 )
@@ -82,9 +84,9 @@ class Promises:
         self.peers: dict[LinkId, NodeId] = {}
         self.leader_link: LinkId | None = None
         self.leader_heard_at, self.pending_epoch_writes = self.now, 0
-        self.is_writing = False
+        self.is_writing = self._is_matched = False
         self._dialled: set[LinkId] = set()
-        self._welcomed_epochs: dict[LinkId, int] = {}
+        self.welcomed_epochs: dict[LinkId, int] = {}
 
     @property
     def voters(self) -> frozenset[NodeId]:
@@ -96,7 +98,7 @@ class Promises:
         return LogRecency(self.head.epoch, self.head.last_id, number)
 
     def is_from_leader(self, link: LinkId) -> bool:
-        return self._welcomed_epochs.get(link) == self.epoch
+        return self.welcomed_epochs.get(link) == self.epoch
 
     def require(self, is_kept: object, rule: str, *details: object) -> None:
         if not is_kept:
@@ -119,7 +121,9 @@ class Promises:
             case Received(link, Hello() as hello) if link in self._dialled:
                 self.peers[link] = hello.node_id
             case Received(link, Welcome() as welcome) if welcome.epoch >= self.epoch:
-                self._welcomed_epochs[link], self.known_commit_id = welcome.epoch, 0
+                self.welcomed_epochs[link], self.known_commit_id = welcome.epoch, 0
+            case Received(self.leader_link, StreamStart()):
+                self._is_matched = True
             case Received(self.leader_link, Heartbeat(step_down_cause="") | Batches()):
                 self.leader_heard_at = self.now
             case EpochStored():
@@ -152,7 +156,7 @@ class Promises:
         self._dialled.discard(link)
         self.peers.pop(link, None)
         if link == self.leader_link:
-            self.leader_link = None
+            self.leader_link, self._is_matched = None, False
 
     def check(self, effect: Effect, event: Event | None) -> None:
         match effect:
@@ -181,8 +185,10 @@ class Promises:
                 rule = "a lost tail counts until the node has caught up or is elected"
                 self.require(not is_resolved or is_told or self.node.is_leading, rule, event)
                 self.has_lost_tail = not is_resolved and (self.highest_membership > 0)
-            case Trim(first_id) if not self.node.is_leading:
-                self.require_committed_trim(first_id)
+            case Trim() | StoreCommitId() if not (self.node.is_leading or type(event) is Ticked):
+                self.require(self._is_matched, "a follower first matches its log", effect)
+                if isinstance(effect, Trim):
+                    self.require_committed_trim(effect.first_id)
 
     def require_committed_trim(self, first_id: int) -> None:
         committed = self.node.world.checker.committed_first_id
@@ -204,7 +210,7 @@ class Promises:
             self.require_durable(self.epoch)
             self.require_tail_reported(message)
             self.require(not self.is_writing, "a report names the end of the log", message)
-            self.leader_link = link
+            self.leader_link, self._is_matched = link, False
         if isinstance(message, Acknowledgement | LogReport):
             self._check_stored(message)
 

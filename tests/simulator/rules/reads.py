@@ -37,7 +37,8 @@ class ReadRules:
 
     def __init__(self, promises: Promises) -> None:
         self._own = promises
-        self._step = 0
+        self._ticks = [promises.now]
+        """The process's clock at each step."""
         self._arrived_at: dict[object, int] = {}
         self._asked_at: dict[object, int] = {}
         """When each leader check or read index request was first sent."""
@@ -45,8 +46,12 @@ class ReadRules:
         self._confirmed_at = 0
         """When the latest question was asked that a majority, or the leader, has answered."""
 
+    @property
+    def _step(self) -> int:
+        return len(self._ticks) - 1
+
     def observe(self, event: Event | None, leadership: LeadershipRules | None) -> None:
-        self._step += 1
+        self._ticks.append(self._own.now)
         match event:
             case ReadRequested(is_linearizable=True) | AppendRequested() | AckWaitRequested():
                 self._arrived_at[event.request] = self._step
@@ -81,6 +86,10 @@ class ReadRules:
                 self._check_confirmed((link, tick), effect, leadership)
             case AnswerRead(request, is_fresh_enough=True) if not self._own.node.is_stopping:
                 self._check_confirmed(request, effect, leadership)
+                if leadership is not None and not leadership.is_alone:
+                    confirmed_at = max(self._ticks[self._confirmed_at], leadership.started_at)
+                    is_true = effect.lag >= self._own.now - confirmed_at
+                    self._own.require(is_true, "lag counts from the start of a check", effect)
             case AnswerAppend(request, Refused(reason)) if reason in FINAL_REFUSALS:
                 self._check_confirmed(request, effect, leadership)
 
