@@ -8,6 +8,7 @@ import pytest
 
 from replog.core.effects import (
     Persist,
+    PersistBatches,
     Repair,
     StoreEpoch,
     StoreMemberUrls,
@@ -28,7 +29,7 @@ from replog.core.events import (
     Written,
 )
 from replog.core.membership import Members
-from replog.core.messages import Damage
+from replog.core.messages import Batches, Damage
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Position
 from replog.node.directory import open_directory
 from replog.node.disk_jobs import ProbeDisk
@@ -179,6 +180,13 @@ async def test_inline_write_that_cannot_be_rolled_back_stops_the_node(bench):
     bench.writer.submit(persist(4))
     assert kinds(bench.events)[:1] == [PersistFailed]
     bench.failures.clear()
+
+
+async def test_batches_that_do_not_continue_the_log_are_refused_and_reported(bench):
+    batches = bench.directory.log.read_batches(bench.heads[0], through=2, size_max=1)
+    bench.writer.submit(PersistBatches((Batches(1, bench.heads[0], batches[0], 0, batches[1]),)))
+    await until(lambda: bench.failures, "the links are told")
+    assert bench.events == [PersistRefused(bench.failures.pop(), is_disk_full=False)]
 
 
 async def test_truncation_waits_for_disk_space(bench):

@@ -101,6 +101,29 @@ async def test_results_of_a_read_reach_the_link_and_the_core(node):
     assert node.handle.mock_calls == [call(event), call(BatchesSent(1, GENESIS, 9, 0, GENESIS))]
 
 
+async def test_recent_batches_and_new_damage_need_no_thread(node):
+    request = effects.SendBatches(1, GENESIS, 0, 1, 1, 0)
+    node.reads.read_recent = lambda job: BatchesRead(job, BATCHES)
+    node.reads.new_damage.return_value = ["start", "damage"]
+    node.executor.perform(request)
+    node.executor.report_new_damage()
+    node.link.send_batches.assert_called_once_with(BATCHES, fragment_delay_s=ANY)
+    assert node.handle.mock_calls == [call(ANY), call("start"), call("damage")]
+
+
+async def test_read_that_crashes_stops_the_node(node):
+    node.reads.read.side_effect = KeyError("a bug")
+    node.executor.perform(effects.LoadKeys(1, 2))
+    await until(lambda: node.on_failure.called, "the node stops")
+
+
+async def test_scrubs_run_one_at_a_time(node):
+    node.executor.scrub()
+    node.executor.scrub()
+    await until(lambda: not node.executor._is_scrubbing, "the scrub has finished")
+    assert node.log.scrub_next.call_count == 1
+
+
 async def test_effects_for_a_closed_link_are_dropped(node):
     node.links.get = lambda link: None
     for name in ("Send", "CloseLink", "VerifySentBatches", *READS[:3]):
