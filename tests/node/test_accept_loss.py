@@ -1,5 +1,8 @@
 """Unrepairable damage is discarded only when the operator accepts the loss (R8, R13)."""
 
+from contextlib import closing
+from itertools import product
+
 import pytest
 
 from replog.core.errors import OutOfSpaceError
@@ -10,9 +13,9 @@ from replog.storage.files import PosixFilesystem
 from tests.support.faulty_disk import FaultyFilesystem
 
 
-def opened(path, *, role=Role.MASTER, accept_loss=False):
+def opened(path, *, role=Role.MASTER, accept_loss=False, take_over=False):
     return open_directory(
-        PosixFilesystem(), str(path), role=role, take_over=False, accept_loss=accept_loss
+        PosixFilesystem(), str(path), role=role, take_over=take_over, accept_loss=accept_loss
     )
 
 
@@ -77,6 +80,60 @@ def test_accept_loss_leaves_an_intact_log_unchanged(tmp_path):
     directory.close()
     (segment,) = (tmp_path / "segments").iterdir()
     assert segment.read_bytes() == before
+
+
+# --- corruption inside sealed segments --------------------------------------------------
+
+
+def write_sealed_segments(path, *corrupt_ids):
+    """Write the segments 1, 4, 7 and 10. Opening the log checks only their last batches."""
+    directory = open_directory(
+        PosixFilesystem(), str(path), role=Role.MASTER, take_over=False, segment_bytes_max=3000
+    )
+    directory.update_state(log_id=LogId("log"))
+    directory.log.set_log_id(LogId("log"))
+    for number in range(1, 12):
+        message = b'"entry %d %b"' % (number, b"x" * 900)
+        directory.log.append((message,), epoch=Epoch(1), committed_id=EntryId(0), time_ms=1)
+        directory.log.sync()
+    directory.close()
+    for segment, number in product((path / "segments").iterdir(), corrupt_ids):
+        segment.write_bytes(
+            segment.read_bytes().replace(b"entry %d " % number, b"Entry %d " % number)
+        )
+    with closing(opened(path)) as directory:
+        assert not directory.log.damage
+
+
+@pytest.mark.parametrize(
+    ("corrupt_ids", "first_id", "last_id"), [((5,), 1, 4), ((2, 8), 1, 1), ((1, 8), 4, 7)]
+)
+def test_accepted_loss_leaves_no_corruption_in_any_segment(
+    tmp_path, corrupt_ids, first_id, last_id
+):
+    write_sealed_segments(tmp_path, *corrupt_ids)
+    last_inode = max((tmp_path / "segments").iterdir()).stat().st_ino
+    with closing(opened(tmp_path, accept_loss=True)) as directory:
+        log = directory.log
+        log.reverify(range(1, 12))
+        assert (log.first_id, log.head.last_id, log.damage) == (first_id, last_id, ())
+    kept = max((tmp_path / "quarantine").iterdir())
+    assert kept.stat().st_ino == last_inode, "a copy of a long tail may not fit on the disk"
+
+
+def test_take_over_finds_all_corruption_and_shows_its_progress(tmp_path, caplog):
+    write_sealed_segments(tmp_path, 5, 8)
+    with caplog.at_level("INFO"), closing(opened(tmp_path, take_over=True)) as directory:
+        assert [damage.first_id for damage in directory.log.damage] == [5, 8]
+    assert "segment 1 of 4" in caplog.text
+
+
+def test_spent_flag_neither_reads_the_whole_log_nor_discards_anything(tmp_path):
+    write_sealed_segments(tmp_path, 5)
+    with closing(opened(tmp_path)) as directory:
+        directory.update_state(applied_flags=("accept-loss",))
+    with closing(opened(tmp_path, accept_loss=True)) as directory:
+        assert (directory.log.head.last_id, directory.log.damage) == (11, ())
 
 
 # --- an unsettled loss survives restarts ------------------------------------------------

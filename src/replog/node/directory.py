@@ -267,6 +267,7 @@ def open_directory(
 
     The lock and the role are checked before the log is opened, so a directory that is in use or has
     the wrong role stays unchanged. A flag that an earlier start already applied has no effect.
+    Any other flag makes this verify the whole log, which takes long.
 
     Args:
         accept_loss: move a master's corrupt range, and all after it, to the quarantine.
@@ -303,6 +304,10 @@ def open_directory(
         log = reserve.write_within(open_log)  # Recovery copies a torn batch to the quarantine.
         passed_flags = _one_time_flags(role, take_over=take_over, accept_loss=accept_loss)
         applied_flags = tuple(flag for flag in state.spent if flag in passed_flags)
+        if set(passed_flags) - set(applied_flags):
+            # Damage that turned up only later would leave the cluster without a master again, and
+            # the flag would be spent.
+            log.verify_all()
         accept_loss = "accept-loss" in passed_flags and "accept-loss" not in applied_flags
         if accept_loss:
             log.quarantine_damage()
