@@ -354,11 +354,9 @@ class Handshake:
         )
         is_trimmed = state.durable_head.last_id < request.log_start_id
         if request.log_start_id and state.repair.damage and not is_trimmed and state.uses_elections:
-            # Safety: the damage hid the rest of this log from the comparison, so it may have
-            # entries that counted for a commit. Without them, this node could elect a leader that
-            # lacks them.
-            state.has_lost_tail, is_uncommitted = True, False
-            out.append(StoreTailLoss(is_resolved=False))
+            # The damage hid the rest of this log from the comparison.
+            is_uncommitted = False
+            self._record_lost_tail(out)
         self._truncate(to, out, is_trimmed=is_trimmed, is_uncommitted=is_uncommitted)
 
     def maybe_truncate_unrepairable_range(
@@ -401,6 +399,8 @@ class Handshake:
             return
         assert state.leader_link is not None
         if state.commit_index < differs_from:
+            if state.uses_elections:  # The range may begin with committed entries.
+                self._record_lost_tail(out)
             self._truncate(damage.before, out)
             return
         detail = (
@@ -410,6 +410,14 @@ class Handshake:
         )
         out.append(Send(state.leader_link, Refusal(RefusalKind.DIVERGED, detail)))
         self.close_link(state.leader_link, detail, out)
+
+    def _record_lost_tail(self, out: list[Effect]) -> None:
+        """Call this before truncating entries that may have counted for a commit.
+
+        Safety: without them, this node could elect a leader that lacks them.
+        """
+        self._state.has_lost_tail = True
+        out.append(StoreTailLoss(is_resolved=False))
 
     def truncate_damaged_tail(self, out: list[Effect]) -> None:
         """Truncate a corrupt range at the very end of the log, without waiting for a leader.
