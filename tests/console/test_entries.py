@@ -10,6 +10,7 @@ import signal
 import subprocess
 import sys
 from datetime import UTC, datetime
+from random import Random
 from urllib.parse import parse_qsl, urlencode
 from zoneinfo import ZoneInfo
 
@@ -20,6 +21,7 @@ from tests.console.empty_searches import EMPTY_SEARCHES
 from tests.console.page import Console, assert_accessible, assert_fits
 from tests.support.cluster import MASTER, S1, ProcessCluster, call, clean_environment, replog
 from tests.support.joined_cluster import JoinedCluster
+from tests.support.launching import ROOT
 from tests.support.old_log import OldLog
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
@@ -28,10 +30,21 @@ pytestmark = [needs("chromium"), pytest.mark.slow]
 
 LOG = OldLog(entries=4500, segments=20, users=3, end=datetime(2025, 12, 27, tzinfo=UTC))
 AWKWARD = """it's "5 %" of $HOME & \\ <b>Łódź</b>"""
+SOURCES = ROOT / "src/replog/http/console"
 OPEN_FRAGMENT = """fragment => new Promise(drawn => {
   addEventListener('hashchange', () => drawn(), {once: true})
   location.hash = fragment
 })"""
+
+PARSE_TERMS = """async terms => {
+  const {formatTerms, parseConditions, parseTerms} = await import('./filters.js')
+  return terms.map(term => {
+    const typed = parseTerms(term)
+    const inForm = term.includes('=') ? parseTerms(formatTerms(parseConditions(term))) : typed
+    return [typed, parseTerms(formatTerms(typed)), inForm].map(String)
+  })
+}"""
+"""Return each term's query when it is typed, submitted again, and typed into the form."""
 
 
 @pytest.fixture(scope="module")
@@ -113,16 +126,27 @@ def test_auditor_finds_shares_and_downloads_what_a_user_did_on_one_day(tmp_path,
         colleague.wait_for_text("#entry dl", rf"{entry.time[11:-1]} UTC\s+Author\s+{entry.by}")
         colleague.close(expected="401")
 
-        limited = sign_in(cluster.create_token("support", "read:user-"))
-        limited.wait_for_text("#status", "^The search failed.*user-")
+        limited = sign_in(cluster.create_token("support", "read:user-,read:order-0"))
+        ids = [other.id for other in LOG if other.topic.startswith("user-")]
+        wait_for_ids(limited, ids[-100:])
+        limited.page.get_by_role("link", name="order-0*").click()
+        limited.wait_for_text("#chips", r"^Topic order-0\*")
+        limited.page.click("#cluster-link")
+        limited.wait_for_text("#live", "r000004500")
+        limited.submit("#find", "r000000002")
+        wait_for_ids(limited, [2])
+        limited.submit("#find", "7")
+        limited.wait_for_text("#entry .error", "may not read")
+        limited.submit("#find", "topic:order-*")
+        limited.wait_for_text("#filter-error", r"only user-\*, order-0\*")
         limited.page.goto(
-            f"{limited.page.url}#entries?topic=user-*&since=2024-03-05&until=2024-03-06&id=2"
+            f"{limited.page.url.partition('#')[0]}#entries?topic=user-*&since=2024-03-05&until=2024-03-06&id=2"
         )
         wait_for_ids(limited, [other.id for other in day if other.topic.startswith("user-")])
         limited.wait_for_text("#entry pre", "r000000002")
-        limited.submit("#find", "topic=user-*")
-        limited.page.get_by_role("link", name="topic:user-*").click()
-        ids = [other.id for other in LOG if other.topic.startswith("user-")]
+        limited.submit("#find", "topic=user*")
+        limited.wait_for_text("#hints a", r"^topic:user\*$")
+        limited.submit("#find", "")
         wait_for_ids(limited, ids[-100:])
         cluster.node["a"].end(signal.SIGKILL)
         limited.page.click("#older")
@@ -133,7 +157,7 @@ def test_auditor_finds_shares_and_downloads_what_a_user_did_on_one_day(tmp_path,
         limited.wait_for_text(
             "#status, #range-note", "^0 found.*entries after 4,500 were not searched"
         )
-        limited.close(expected="401|403")
+        limited.close(expected="401")
 
 
 def test_terms_are_understood_in_any_order_or_refused(url, browser):
@@ -151,6 +175,11 @@ def test_terms_are_understood_in_any_order_or_refused(url, browser):
     assert_understood("Author:shop not paid topic:a*", contains="not paid", by="shop", topic="a*")
     assert_understood('where:name="Ann Lee" "by:x"', where="name=Ann Lee", contains="by:x")
     assert_understood("https://a.example/?b=1", contains="https://a.example/?b=1")
+    assert_understood("status >= 400 <b>", where="status>=400", contains="<b>")
+    assert_understood("error^= paid error^=", where="error^=", contains="paid")
+    assert_understood('"first name"!="Ann Lee"', where="first name!=Ann Lee")
+    for condition in ("$id=1", "2fa=on", "aws:region=eu", "ok?=1", "user[name]<b", "a>b=c"):
+        assert_understood(condition, where=condition)
     assert_understood("since:2025-07-01 14:30", since="2025-07-01T14:30:00Z")
     page.select_option("[name=zone]", "local")
     console.wait_for_text("#chips, th", r"2025-07-01 16:30 Europe/Berlin Id Time \(Europe/Berlin\)")
@@ -159,9 +188,9 @@ def test_terms_are_understood_in_any_order_or_refused(url, browser):
     console.submit("[name=where]", "name = Ann Lee user.id=1")
     console.wait_for_text("#chips", r"^Field name=Ann Lee\s+Field user.id=1\s+Before")
     for text, cause in (
-        ("where:status!=200", "tests equality"),
+        ("where:status", "not a condition"),
         ("user:42", "is not one of"),
-        ("amount>5", "tests equality"),
+        ('name>"a=b"', "would become an operator"),
         ("-by:shop", "is not one of"),
         ("pay OR view", "OR"),
         ("by: shop", "needs a value"),
@@ -175,6 +204,82 @@ def test_terms_are_understood_in_any_order_or_refused(url, browser):
     console.submit("#find", "where:items[0]=1 until:2001-01-01")
     console.wait_for_text("#status", "^The search failed.*PATH=VALUE")
     console.close(expected="400")
+
+
+def test_operators_work_in_the_form_in_links_and_in_downloads(url, browser):
+    console = open_entries(browser, url)
+    console.submit("[name=where]", "action|=pay action|=login user.id!=1 request<r000000040 a!=1")
+    wanted = [
+        entry.id
+        for entry in map(LOG.entry, range(1, 40))
+        if json.loads(entry.message)["action"] in {"pay", "login"} and entry.user != 1
+    ]
+    wait_for_ids(console, wanted)
+    console.page.reload()
+    wait_for_ids(console, wanted)
+    assert download(console) == wanted
+    console.close()
+
+
+def awkward_fields():
+    """Return pairs of a key and a value, with each kind of character at each end of both."""
+    random = Random(1)
+    pieces = [
+        *"!<>^|=~*:.-$@#/?'`\"\\ \n\t\0\xa0\u202e\ud83d…ü名😀7",
+        "by:",
+        "AND",
+        "[0]",
+        "://",
+        "  ",
+    ]
+    pieces += ["", "x" * 1100]
+    texts = [text for piece in pieces for text in (piece, f"a{piece}", f"{piece}a")]
+    fields = [(key, f"v{number}.") for number, key in enumerate(texts)]
+    fields += [(f"k{number}", value) for number, value in enumerate([*texts, None, 1.5])]
+    for _ in range(30):
+        outer, inner, value = ("".join(random.choices(pieces, k=3)) for _ in range(3))
+        fields.append((outer, [{inner: value}]))
+    return [*dict(fields).items(), ("a[0]", "名" * 400)]
+
+
+def test_every_field_of_the_table_finds_its_entry_when_typed_or_clicked(url, browser):
+    fields = awkward_fields()
+    documents = [[12345], *(dict(fields[at : at + 16]) for at in range(0, len(fields), 16))]
+    with Client(url) as client, browser.new_page() as modules:
+        stored = client.append_many([*map(json.dumps, documents)], topic="keys")
+        ids = range(stored.first, stored.last + 1)
+        console = Console(browser, url, fragment="#entries?topic=keys")
+        wait_for_ids(console, ids)
+        # Submitting each term would take minutes, so a second page runs only the parser.
+        modules.route(
+            "**/*.js",
+            lambda route: route.fulfill(path=SOURCES / route.request.url.rpartition("/")[2]),
+        )
+        modules.route("**/livez", lambda route: route.fulfill(body="", content_type="text/html"))
+        modules.goto(f"{url}/livez")
+        for entry_id, document in zip(ids, documents, strict=True):
+            row = console.page.locator(".row").nth(stored.last - entry_id)
+            halves = row.locator("bdi").all_inner_texts()
+            terms = [path + value for path, value in zip(halves[::2], halves[1::2], strict=True)]
+            row.click()
+            console.wait_for_text("#entry h2", f"{entry_id:,}")
+            links = console.page.eval_on_selector_all(
+                "#entry pre a:not(.key)", "all => all.map(one => one.hash)"
+            )
+            assert len(terms) == len(links) == len(document)
+            for term, link, queries in zip(
+                terms, links, modules.evaluate(PARSE_TERMS, terms), strict=True
+            ):
+                assert len({*queries}) == 1, term
+                for query in {queries[0], re.sub(r".*topic=keys&|&id=\d+$", "", link)}:
+                    response = call(
+                        "GET", f"{url}/logs?from={stored.first}&to={stored.last}&{query}"
+                    )
+                    found = [entry["id"] for entry in response.raise_for_status().json()]
+                    assert found == [entry_id] if "where=" in query else entry_id in found, term
+    console.submit("#find", terms[-1])
+    console.wait_for_text("#log td a", f"{stored.last:,}")
+    console.close()
 
 
 def test_empty_search_names_its_cause_and_links_to_another(url, browser):

@@ -23,15 +23,11 @@ export function linkTo(changes) {
   return `#entries?${query}`.replace(/\?$/, '')
 }
 
-/** A condition in which the node cannot mistake anything for the syntax of a query language. */
-const PLAIN_CONDITION_PATTERN = /^[\p{L}\w@][\p{L}\w@.-]*(?<!\.)=(?![="' ]).*(?<! )$/su
-
-/** Return a link that narrows the current search to exactly this value. */
-export function linkWithFilter(name, value) {
-  const isReplaced = pair => pair[0] === name && (name !== 'where' || pair[1] === value)
-  const filters = [...readAddress().filters.filter(pair => !isReplaced(pair)), [name, value]]
-  if (name === 'where' && !PLAIN_CONDITION_PATTERN.test(value)) filters.push([name, value])
-  return linkTo({ filters })
+/** Return a link that narrows the current search with the filter pairs `added`. */
+export function linkWithFilters(added) {
+  const isReplaced = ([name, value]) =>
+    added.some(pair => pair[0] === name && (name !== 'where' || pair[1] === value))
+  return linkTo({ filters: [...readAddress().filters.filter(pair => !isReplaced(pair)), ...added] })
 }
 
 export function linkTogglingColumn(path) {

@@ -17,13 +17,12 @@ import {
   sleep,
 } from './cluster.js'
 import { describeCopies, drawLanes, fetchAcks } from './acks.js'
-import { absoluteLink, linkTo, linkTogglingColumn, linkWithFilter } from './address.js'
-import { isFieldPath } from './filters.js'
+import { absoluteLink, linkTo, linkTogglingColumn, linkWithFilters } from './address.js'
+import { filtersForField } from './conditions.js'
 import { isValue, jsonTokens } from './json.js'
 import { formatOffset, formatTime } from './times.js'
 
 const LINKED_TOKENS_MAX = 5000 // Further tokens are plain text, which is quicker to draw.
-const CONDITION_BYTES_MAX = 1024 // the node's limit for `where`
 
 const panel = find('#entry')
 let selection = null
@@ -37,7 +36,6 @@ export function hideEntry() {
  * Show an entry, and update it until all nodes have it.
  *
  * options.entry: the entry, if it is already loaded. options.preview: its text until it is committed.
- * options.topic: a filter that matches it, for tokens that may not read by id.
  * options.onClose, options.onFollowTopic: the handlers of the buttons. The second is optional.
  */
 export async function showEntry(id, options) {
@@ -64,12 +62,15 @@ export async function showEntry(id, options) {
   }
 }
 
-async function fetchEntry({ id, topic }) {
-  if (topic) {
-    const { body } = await readJson('logs', { topic, from: id, limit: 1, with: 'all' })
-    if (body[0]?.id === id) return body[0]
+async function fetchEntry({ id }) {
+  if (!cluster.ownTopics.length) return (await readJson(`logs/${id}`, { with: 'all' })).body
+  for (const topic of cluster.ownTopics) {
+    const { body } = await readJson('logs', { topic, from: id, to: id, with: 'all' })
+    if (body.length) return body[0]
   }
-  return (await readJson(`logs/${id}`, { with: 'all' })).body
+  throw Object.assign(new Error('It does not exist, or the token may not read it.'), {
+    status: 404,
+  })
 }
 
 function drawEntry() {
@@ -93,7 +94,7 @@ function drawEntry() {
 function createMetadata({ time, by, topic }) {
   const link = (name, value) =>
     value
-      ? createElement('a', { href: linkWithFilter(name, value) }, escapeControls(value))
+      ? createElement('a', { href: linkWithFilters([[name, value]]) }, escapeControls(value))
       : 'none'
   const facts = {
     Time: `${formatTime(time)} ${formatOffset(time)}`,
@@ -119,13 +120,8 @@ function createToken(token) {
   const text = escapeControls(token.text)
   const link = (href, title) => createElement('a', { className: kind, href, title }, text)
   if (kind === 'key') return link(linkTogglingColumn(path), `Show or hide the column ${path}`)
-  const condition = `${path}=${value}`
-  const canFilter =
-    isValue(token) &&
-    isFieldPath(path) &&
-    !/[\0\p{Surrogate}]/u.test(condition) && // A command or a link cannot contain these.
-    new TextEncoder().encode(condition).length <= CONDITION_BYTES_MAX
-  return canFilter ? link(linkWithFilter('where', condition), `Filter by ${condition}`) : text
+  const filters = isValue(token) ? filtersForField(path, value) : []
+  return filters.length ? link(linkWithFilters(filters), `Filter by ${filters[0][1]}`) : text
 }
 
 function drawCopies() {

@@ -1,9 +1,18 @@
 // Converts a search's filters to and from typed terms, a read's parameters and a command.
 //
-// Filters are `URLSearchParams` with the names that `GET /logs` uses. Only `where` can repeat, and
-// the node takes a condition literally if it is given twice.
+// Filters are `URLSearchParams` with the names that `GET /logs` uses. Only `where` can repeat.
 
 import { shellQuote } from './cluster.js'
+import {
+  addCondition,
+  formatConditions,
+  isCondition,
+  quote,
+  quoteIfNeeded,
+  splitCondition,
+  splitTerms,
+  unquote,
+} from './conditions.js'
 import { formatShortTime, parseTime } from './times.js'
 
 export const FILTER_NAMES = ['contains', 'where', 'by', 'topic', 'since', 'until']
@@ -13,12 +22,12 @@ const ALIASES = new Map([
   ['field', 'where'],
   ['author', 'by'],
 ])
-const TERM_PATTERN = /(?:"(?:\\.|[^"\\])*"|\S)+/g
+const URL_PATTERN = /^(?:\/|[^"=<>]*(?::\/\/|\?[^=]))/
+const OPERATOR_HINT = 'Every term must hold. Write a|=1 a|=2 for either value, and a!=1 for not.'
 const QUOTING_HINT = 'To search for it as text, put it in double quotes.'
 
 export const filterName = word => ALIASES.get(word?.toLowerCase()) ?? word?.toLowerCase()
 export const isTimeFilter = name => name === 'since' || name === 'until'
-export const isFieldPath = path => /^[^=]*[^=!<>]$/.test(path)
 
 /** Return the filters that [name, value] pairs describe. Throws an error that the user can read. */
 export function createFilters(pairs) {
@@ -34,10 +43,8 @@ export function createFilters(pairs) {
       throw new Error(
         `“${text}” is not a time. Write 2026-12-22, 2026-12-22T14:30 or an age such as 7d.`,
       )
-    if (name === 'where' && !(value.includes('=') && isFieldPath(value.split('=')[0])))
-      throw new Error(
-        `“${value}” is not supported. A field filter tests equality, as in user.id=42.`,
-      )
+    if (name === 'where' && !splitCondition(value).length)
+      throw new Error(`“${value}” is not a condition such as user.id=42 or status>=400.`)
     if (name !== 'where' && filters.get(name) === value) continue
     if (name !== 'where' && filters.has(name))
       throw new Error(`A search can have only one “${name}:”.`)
@@ -50,34 +57,20 @@ export function createFilters(pairs) {
   return filters
 }
 
-function unquote(text) {
-  if (!/^"(?:\\.|[^"\\])*"$/.test(text)) return text
-  try {
-    return JSON.parse(text)
-  } catch {
-    return text.slice(1, -1) // The backslashes are not escapes, as in a Windows path.
-  }
-}
-
-/** Remove the quotes and spaces from a typed condition, such as `name = "Ann Lee"`. */
-function parseCondition(text) {
-  if (unquote(text) !== text) return unquote(text)
-  return text.replace(/\s*=\s*(.*)/, (_, value) => `=${unquote(value)}`)
-}
-
 /** Parse the search field. Plain words form one phrase. Throws like `createFilters`. */
 export function parseTerms(text) {
   const pairs = []
   const words = []
-  for (const term of text.match(TERM_PATTERN) ?? []) {
-    const [, prefix, value] = /^([-!]?[a-z][\w.]*):(?!\/\/)(.*)/i.exec(term) ?? []
+  for (const term of splitTerms(text)) {
+    const [, prefix, value] = /^([-!]?[a-z][\w.]*):(?!\/\/)(.*)/is.exec(term) ?? []
     const name = filterName(prefix)
-    if (name === 'where') pairs.push([name, parseCondition(value)])
-    else if (value || FILTER_NAMES.includes(name)) pairs.push([name, unquote(value)])
-    else if (/^[\p{L}_@][\p{L}\w.-]*(!?=|[<>])/u.test(term))
-      pairs.push(['where', parseCondition(term)])
-    else if (/^(AND|OR|NOT|[!=<>]?=|[<>])$/.test(term))
-      throw new Error(`“${term}” is not supported as a separate word. ${QUOTING_HINT}`)
+    if (name === 'where') addCondition(pairs, value)
+    else if (FILTER_NAMES.includes(name)) pairs.push([name, unquote(value)])
+    else if (isCondition(term) && !URL_PATTERN.test(term)) addCondition(pairs, term)
+    else if (value)
+      pairs.push([name, value]) // `createFilters` refuses it.
+    else if (/^(AND|OR|NOT)$/.test(term))
+      throw new Error(`“${term}” is not supported. ${OPERATOR_HINT} ${QUOTING_HINT}`)
     else if (/^\d\d:\d\d/.test(term) && isTimeFilter(pairs.at(-1)?.[0]))
       pairs.at(-1)[1] += ` ${term}`
     else words.push(unquote(term))
@@ -86,26 +79,28 @@ export function parseTerms(text) {
   return createFilters(pairs)
 }
 
-/** Parse a list of conditions. A word without an operator belongs to the previous value. */
+/** Parse the form's conditions. A word without an operator belongs to the previous value. */
 export function parseConditions(text) {
-  const conditions = []
-  for (const term of text.match(TERM_PATTERN) ?? []) {
-    if (!conditions.length || /^[^!=<>]+!?[=<>]/.test(term)) conditions.push(term)
-    else conditions.push(`${conditions.pop()} ${term}`)
+  const terms = []
+  for (const term of splitTerms(text)) {
+    if (!terms.length || isCondition(term) || isCondition(unquote(term))) terms.push(term)
+    else terms.push(`${terms.pop()} ${term}`)
   }
-  return conditions.map(parseCondition)
+  const pairs = []
+  for (const term of terms) addCondition(pairs, term)
+  return pairs
 }
-
-export const quoteIfNeeded = text => (/[\s"]/.test(text) ? JSON.stringify(text) : text)
 
 /** Return the text that `parseTerms` reads as `filters`. */
 export function formatTerms(filters) {
+  const unwritten = [...filters].filter(([name]) => name === 'where').map(([, value]) => value)
   const formatTerm = ([name, value]) => {
-    if (name === 'contains') return JSON.stringify(value)
+    if (name === 'contains') return quote(value)
+    if (name === 'where') return formatConditions(unwritten.splice(0)).map(term => `where:${term}`)
     const text = isTimeFilter(name) ? formatShortTime(value).replace(/(?<=\d) (?=\d)/, 'T') : value
     return `${name}:${quoteIfNeeded(text)}`
   }
-  return [...filters].map(formatTerm).join(' ')
+  return [...filters].flatMap(formatTerm).join(' ')
 }
 
 /** Return the parameters of a read as pairs, without the time range. */

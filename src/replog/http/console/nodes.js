@@ -164,11 +164,11 @@ function healthyDetail() {
   const { nodes, master, rate } = cluster
   if (!master.last_id) return 'The log is empty: append the first entry.'
   if (nodes.length === 1) return `The node has ${formatEntries(master.last_id)}.`
-  if (rate || nodes.some(node => node.head !== master.head))
+  if (rate || !master.head || nodes.some(node => node.head !== master.head))
     return `${nodes.length} nodes are up to date.`
   return (
     `${nodes.length} nodes have the same ${formatEntries(master.last_id)}, ` +
-    `with hash ${master.head?.slice(0, 8)}.`
+    `with hash ${master.head.slice(0, 8)}.`
   )
 }
 

@@ -54,7 +54,7 @@ export function showResults(filters) {
   const { id } = readAddress()
   if (!id) return hideEntry()
   const entry = search.entries.find(other => other.id === id)
-  showEntry(id, { entry, topic: filters.get('topic'), onClose: () => deselect(id) })
+  showEntry(id, { entry, onClose: () => deselect(id) })
   revealRow(id)
 }
 
@@ -78,7 +78,7 @@ async function fetchPage(current) {
 }
 
 function drawResults() {
-  const { scan, state, entries, error, filters } = search
+  const { scan, state, entries, filters } = search
   drawTable(entries, readAddress())
   setText(find('#status'), describeSearch())
   setText(find('#range-note'), scan.describeGaps())
@@ -92,10 +92,8 @@ function drawResults() {
   find('#older').hidden = scan.isComplete || !entries.length
   find('#older').ariaDisabled = state === 'running'
   const isEmpty = scan.isComplete && !entries.length && String(filters) !== ''
-  // A token that is limited to some topics is refused if the topic is not read as a topic.
-  const isRefused = state === 'failed' && error.status === 403
   find('#empty').hidden = !isEmpty
-  replaceLinks(find('#hints'), isEmpty || isRefused ? createHints(filters, isRefused) : [])
+  replaceLinks(find('#hints'), isEmpty ? createHints(filters) : [])
   drawRefresh()
 }
 

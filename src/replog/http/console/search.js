@@ -2,15 +2,18 @@
 // filters to the address.
 
 import {
+  cluster,
   createElement,
   escapeControls,
   fetchJson,
   find,
   formatEntries,
+  mayRead,
   newestId,
   replaceLinks,
 } from './cluster.js'
-import { linkTo, linkTogglingColumn, readAddress } from './address.js'
+import { linkTo, linkTogglingColumn, linkWithFilters, readAddress } from './address.js'
+import { formatConditions } from './conditions.js'
 import {
   createFilters,
   FILTER_NAMES,
@@ -18,7 +21,6 @@ import {
   isTimeFilter,
   parseConditions,
   parseTerms,
-  quoteIfNeeded,
 } from './filters.js'
 import { clearResults, showResults } from './results.js'
 import { chooseZone, formatShortTime, isUtc, localZone, parseTime, zoneName } from './times.js'
@@ -42,34 +44,48 @@ const dayAfter = day => new Date(Date.parse(day) + 86_400_000).toJSON()?.slice(0
 
 /** Draw the Entries view from the address. */
 export function drawSearch() {
-  resolveTimes()
+  completeAddress()
   const { filters, columns } = readAddress()
   searchField.value = formatTerms(filters)
   drawFields(new URLSearchParams(filters))
   const distinct = new Map(filters.map(pair => [String(pair), pair]))
-  const filterChips = [...distinct].map(([key, [name, value]]) =>
-    createChip(
-      CHIP_LABELS[name] ?? name,
-      isTimeFilter(name) ? `${formatShortTime(value)} ${zoneName()}` : value,
-      linkTo({ filters: filters.filter(pair => String(pair) !== key) }),
-    ),
-  )
+  const filterChips = [...distinct].map(([key, [name, value]]) => {
+    const others = filters.filter(pair => String(pair) !== key)
+    const isLiteral = name === 'where' && others.length + 1 < filters.length
+    const text = isTimeFilter(name)
+      ? `${formatShortTime(value)} ${zoneName()}`
+      : isLiteral
+        ? formatConditions([value, value])[0]
+        : value
+    return createChip(CHIP_LABELS[name] ?? name, text, linkTo({ filters: others }))
+  })
   const columnChips = columns.map(path => createChip('Column', path, linkTogglingColumn(path)))
-  replaceLinks(find('#chips'), [...filterChips, ...columnChips])
+  const topic = new URLSearchParams(filters).get('topic') ?? ''
+  const topicLinks = cluster.ownTopics
+    .filter(own => own !== topic)
+    .map(own => createElement('a', { href: linkWithFilters([['topic', own]]) }, `Switch to ${own}`))
+  replaceLinks(find('#chips'), [...filterChips, ...columnChips, ...topicLinks])
   try {
+    if (!mayRead(topic))
+      throw new Error(`This token may read only ${cluster.ownTopics.join(', ')}.`)
     showResults(createFilters(filters))
   } catch (error) {
     clearResults(error.message)
   }
 }
 
-/** Replace ages and local times in a typed address, so that it means the same to everyone. */
-function resolveTimes() {
+/**
+ * Replace ages and local times in a typed address, and add a limited token's topics, so that it
+ * means the same to everyone.
+ */
+function completeAddress() {
   const { filters } = readAddress()
   const resolved = filters.map(([name, text]) => [
     name,
     (isTimeFilter(name) && parseTime(text)) || text,
   ])
+  if (cluster.ownTopics.length && !filters.some(([name]) => name === 'topic'))
+    resolved.push(['topic', cluster.ownTopics[0]])
   if (String(resolved) !== String(filters))
     history.replaceState(null, '', linkTo({ filters: resolved }))
 }
@@ -85,7 +101,7 @@ function drawFields(filters) {
     fieldOf(name).value = isTimeFilter(name) ? formatShortTime(value) : value
   }
   drawDay()
-  fields.where.value = filters.getAll('where').map(quoteIfNeeded).join(' ')
+  fields.where.value = formatConditions(filters.getAll('where')).join(' ')
   const zones = [new Option('UTC', 'utc')]
   if (localZone() !== 'UTC') zones.push(new Option(localZone(), 'local', false, !isUtc()))
   fields.zone.replaceChildren(...zones)
@@ -110,12 +126,20 @@ function open(link) {
 async function interpret(text) {
   const id = /^\d[\d,]*$/.test(text) && Number(text.replaceAll(',', ''))
   if (id && id <= newestId()) return { filters: [], id }
-  const topics = /^[^\s"*:=]{1,60}$/.test(text) ? await fetchTopics(text) : []
-  return { filters: topics[0]?.topic === text ? [['topic', text]] : parseTerms(text), id: null }
+  const isTopic = /^[^\s"*:=]{1,60}$/.test(text) && (await topicExists(text))
+  return { filters: isTopic ? [['topic', text]] : parseTerms(text), id: null }
 }
 
-const fetchTopics = async prefix =>
-  (await fetchJson(`topics?${new URLSearchParams({ prefix, limit: 8 })}`)) ?? []
+const topicExists = async topic =>
+  mayRead(topic) && (await fetchJson(`logs?${new URLSearchParams({ topic, last: 1 })}`))?.length > 0
+
+/** Return the options for a topic that starts with `prefix`. A limited token may not list topics. */
+async function suggestTopics(prefix) {
+  if (cluster.ownTopics.length) return cluster.ownTopics.map(topic => new Option(topic))
+  if (!/^[^*]+$/.test(prefix)) return []
+  const topics = await fetchJson(`topics?${new URLSearchParams({ prefix, limit: 8 })}`)
+  return (topics ?? []).map(({ topic, count }) => new Option(formatEntries(count), topic))
+}
 
 find('#search').onsubmit = form.onsubmit = async event => {
   event.preventDefault()
@@ -150,12 +174,16 @@ form.oninput = ({ target }) => {
     fields.since.value = target.value
     fields.until.value = dayAfter(target.value) ?? ''
   } else drawDay()
-  const pairs = FILTER_NAMES.flatMap(name => {
+  const pairsOf = name => {
     const { value } = fieldOf(name)
-    if (name === 'where') return parseConditions(value).map(condition => [name, condition])
+    if (name === 'where') return parseConditions(value)
     return value.trim() ? [[name, name === 'contains' ? value : value.trim()]] : []
-  })
-  searchField.value = formatTerms(pairs)
+  }
+  try {
+    searchField.value = formatTerms(FILTER_NAMES.flatMap(pairsOf))
+  } catch {
+    searchField.value = fields.where.value // Submitting reports the error.
+  }
 }
 
 fields.zone.onchange = ({ target }) => {
@@ -169,9 +197,6 @@ fields.zone.onchange = ({ target }) => {
 }
 
 fields.topic.oninput = async ({ target: { value } }) => {
-  const topics = /^[^*]+$/.test(value) ? await fetchTopics(value) : []
-  if (fields.topic.value !== value) return
-  find('#topic-suggestions').replaceChildren(
-    ...topics.map(({ topic, count }) => new Option(formatEntries(count), topic)),
-  )
+  const options = await suggestTopics(value)
+  if (fields.topic.value === value) find('#topic-suggestions').replaceChildren(...options)
 }

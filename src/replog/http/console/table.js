@@ -2,7 +2,7 @@
 
 import { createElement, find, formatCount, formatOneLine } from './cluster.js'
 import { linkTo } from './address.js'
-import { quoteIfNeeded } from './filters.js'
+import { formatField } from './conditions.js'
 import { fieldText, isValue, jsonTokens } from './json.js'
 import { formatTime, zoneName } from './times.js'
 
@@ -69,9 +69,10 @@ function createRow({ id, time, by = '', topic = '', message }, columns) {
 function createSummary(fields) {
   const parts = fields
     .slice(0, CELL_FIELDS_MAX)
-    .flatMap(({ path, value }) => [
-      createElement('bdi', { className: 'muted', dir: 'ltr' }, path && `${formatOneLine(path)}=`),
-      createElement('bdi', {}, formatOneLine(quoteIfNeeded(value.slice(0, CELL_CHARS_MAX)))),
+    .map(({ path, value }) => formatField(path, value))
+    .flatMap(([path, value]) => [
+      createElement('bdi', { className: 'muted', dir: 'ltr' }, path),
+      createElement('bdi', {}, value),
       ' ',
     ])
   return createElement(

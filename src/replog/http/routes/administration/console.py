@@ -16,6 +16,7 @@ JAVASCRIPT_MODULES = (
     "cluster",
     "acks",
     "times",
+    "conditions",
     "filters",
     "address",
     "json",
