@@ -85,6 +85,8 @@ class ReadRules:
             case Send(link, Heartbeat(follower_tick=tick)) if tick and leadership is not None:
                 self._check_confirmed((link, tick), effect, leadership)
             case AnswerRead(request, is_fresh_enough=True) if not self._own.node.is_stopping:
+                if not effect.has_leader:  # The read arrived while the node was a follower.
+                    leadership = None
                 self._check_confirmed(request, effect, leadership)
                 if leadership is not None and not leadership.is_alone:
                     confirmed_at = max(self._ticks[self._confirmed_at], leadership.started_at)
