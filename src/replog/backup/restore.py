@@ -121,6 +121,8 @@ def _removing_log_on_failure(target: RestoreTarget) -> Iterator[None]:
         yield
     except BaseException:
         with suppress(StorageError):
+            target.mark_as_unfinished()  # The final node.json may already have been stored.
+        with suppress(StorageError):
             target.delete_partial_log()
         raise
 

@@ -48,6 +48,9 @@ class RestoreTarget:
         except OSError as error:
             raise to_storage_error(error, f"{self.directory} cannot be emptied") from error
 
+    def mark_as_unfinished(self) -> None:
+        self.store_state(replace(self.state, is_restoring=True))
+
     def store_state(self, state: StoredNodeState) -> None:
         store_node_state(PosixFilesystem(), state_path(self.directory), state)
 
@@ -77,7 +80,7 @@ def open_restore_target(
         state = before or StoredNodeState(node_id=new_node_id())
         target = RestoreTarget(directory, replace(state, is_restoring=False))
         try:
-            target.store_state(replace(state, is_restoring=True))
+            target.mark_as_unfinished()
             yield target
         except unmark_on as error:
             with suppress(OSError, StorageError):

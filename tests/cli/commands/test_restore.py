@@ -216,13 +216,17 @@ def test_killed_restore_is_never_taken_for_a_log_and_can_be_repeated(
     open_directory(PosixFilesystem(), str(partial), role=Role.MASTER, take_over=False).close()
 
 
+@pytest.mark.parametrize("step", ["store_durable_mark", "close"])
 def test_restore_that_is_cancelled_frees_its_space_but_stays_unfinished(
-    backup, tmp_path, monkeypatch
+    backup, tmp_path, monkeypatch, step
 ):
-    def press_ctrl_c(_):
+    perform = getattr(Log, step)
+
+    def press_ctrl_c(log):
+        perform(log)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(Log, "store_durable_mark", press_ctrl_c)
+    monkeypatch.setattr(Log, step, press_ctrl_c)
     assert run("restore", "--from", backup, tmp_path / "data").exit_code != 0
     assert not (tmp_path / "data" / "segments").exists()
     assert_is_unfinished(tmp_path / "data", tmp_path)
