@@ -128,6 +128,20 @@ def test_take_over_finds_all_corruption_and_shows_its_progress(tmp_path, caplog)
     assert "segment 1 of 4" in caplog.text
 
 
+def test_start_after_a_refused_take_over_scrubs_the_corrupt_segment_first(tmp_path):
+    write_sealed_segments(tmp_path, 8)
+    opened(tmp_path, take_over=True).close()
+    with closing(opened(tmp_path)) as directory:
+        assert directory.log.scrub_next().first_id == 8
+
+
+def test_trim_of_one_corrupt_segment_keeps_the_damage_in_a_later_one(tmp_path):
+    write_sealed_segments(tmp_path, 2, 8)
+    with closing(opened(tmp_path, take_over=True)) as directory:
+        directory.trim(EntryId(4))
+        assert [damage.first_id for damage in directory.log.damage] == [8]
+
+
 def test_spent_flag_neither_reads_the_whole_log_nor_discards_anything(tmp_path):
     write_sealed_segments(tmp_path, 5)
     with closing(opened(tmp_path)) as directory:

@@ -41,6 +41,12 @@ class Scrubber:
         """While damage hides the rest of the log, this cycles through the intact part. The pass
         waits at `scrubbed_id`, because otherwise each repair would start it over."""
 
+    def store_position(self, scrubbed_id: EntryId) -> None:
+        """Continue with the first segment that starts after `scrubbed_id`, also after a restart."""
+        self.scrubbed_id = scrubbed_id
+        position = msgspec.json.encode(_Position(scrubbed_id))
+        self._segment_set.index_files.write(POSITION_FILE_NAME, position)
+
     def scrub_next(self) -> Damage | None:
         """Verify the next segment, and return its damage, if any. Raises: OSError."""
         segment_set = self._segment_set
@@ -58,9 +64,7 @@ class Scrubber:
             is_intact = segment_set.reverify(segment)
         finally:  # A file that cannot be opened must not keep the scrubber from the others.
             if not segment_set.damage:
-                self.scrubbed_id = self._last_visited_id
-                position = msgspec.json.encode(_Position(self.scrubbed_id))
-                segment_set.index_files.write(POSITION_FILE_NAME, position)
+                self.store_position(self._last_visited_id)
         if is_intact:
             self.scrubbed_bytes += segment.stop.offset
             return None
