@@ -93,14 +93,10 @@ def _simulate(world: World) -> None:
     for _ in range(world.profile.steps):
         world.run_for(world.random.randint(*world.profile.gap))
         actions.act(world, HANDLERS)
-    if not world.profile.is_capped:
+    if world.profile.is_capped:
+        check_recovery(world)
+    else:
         _check_safety(world)
-        return
-    if world.profile.is_about_elections:
-        availability.check_majority_recovers(world)
-    check_recovery(world)
-    if world.profile.has_failover:
-        availability.check_availability(world)
 
 
 def _check_safety(world: World) -> None:
@@ -115,6 +111,8 @@ def _check_safety(world: World) -> None:
 
 def check_recovery(world: World) -> None:
     """Stop all faults, and check that requests finish and the logs converge (P9)."""
+    if world.profile.is_about_elections:
+        availability.check_majority_recovers(world)
     world.stop_faults()
     deadline = world.clock.now + _recovery_timeout(world)
     append: Append | None = None
@@ -130,6 +128,8 @@ def check_recovery(world: World) -> None:
     _check_linearizable_reads(world, deadline)
     _check_receipt(world, deadline)
     world.clients.check_no_read_waits()
+    if world.profile.has_failover and world.profile.actions:  # Scripts go on to inspect the world.
+        availability.check_availability(world)
 
 
 def _recovery_timeout(world: World) -> int:
