@@ -265,7 +265,8 @@ def draw_profile(
 
 def focus_on_elections(random: Random, profile: Profile) -> Profile:
     """Return a variant of `profile` with many close elections, and few faults of the disks."""
-    weights = ELECTION_ACTIONS | (ELECTION_LOSSES if random.random() < 0.3 else {})
+    losses = {name: weight for name, weight in ELECTION_LOSSES.items() if name in profile.actions}
+    weights = ELECTION_ACTIONS | (losses if random.random() < 0.4 else {})
     return replace(
         profile,
         spares=min(1, NODES_MAX - 1 - profile.secondaries),
