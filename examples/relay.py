@@ -20,7 +20,7 @@ PRAGMA journal_mode = WAL;  -- others can read while it writes
 CREATE TABLE IF NOT EXISTS parcels (number INTEGER PRIMARY KEY, address TEXT);
 CREATE TABLE IF NOT EXISTS place AS SELECT '' AS checkpoint;
 """
-ADVANCE = "UPDATE place SET checkpoint = ?1 WHERE checkpoint < ?1"
+ADVANCE = "UPDATE place SET checkpoint = ?1 WHERE coalesce(checkpoint, '') < ?1"
 
 
 def relay(client: Client, database: sqlite3.Connection) -> None:
@@ -35,7 +35,7 @@ def relay(client: Client, database: sqlite3.Connection) -> None:
                 database.execute("INSERT INTO parcels (address) VALUES (?)", [entry.topic])
 
     def checkpoint() -> str:
-        return str(database.execute("SELECT checkpoint FROM place").fetchone()[0])
+        return str(database.execute("SELECT checkpoint FROM place").fetchone()[0] or "")
 
     print(f"resuming after {checkpoint() or 'no entry'}; Ctrl-C stops it", flush=True)
     client.consume("relay", handle, after=checkpoint)

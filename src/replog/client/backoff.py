@@ -85,11 +85,11 @@ class RetryBudget:
         self._failing_since = None
         self._rounds = 0
 
-    def next_backoff_s(self, *, at_least_s: float = 0.0, is_trimmed: bool = False) -> float | None:
+    def next_backoff_s(self, *, at_least_s: float = 0.0, is_gone: bool = False) -> float | None:
         """Return the pause after a failed round, or None to give up.
 
         The last round starts when the time is up, so that it finds a node that returned during the
-        last pause. `is_trimmed` means that every reachable node has deleted the entries.
+        last pause. `is_gone` means that no reachable node will ever have the entries.
         """
         now = self._clock()
         if self._failing_since is None:
@@ -98,7 +98,7 @@ class RetryBudget:
         pause_s = max(at_least_s, pause_s * (1 - self._jitter() / 2))
         self._rounds += 1
         waited_s, remaining_s = self._caller_wait_s(), inf
-        self._trimmed_since = min(self._trimmed_since, now) if is_trimmed else inf
+        self._trimmed_since = min(self._trimmed_since, now) if is_gone else inf
         for limit_s, since in (
             (self._within_s, self._started_at),
             (self.retry_for_s, self._failing_since),

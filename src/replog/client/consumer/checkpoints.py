@@ -12,30 +12,11 @@ import re
 from typing import SupportsIndex
 
 from replog.client.errors import OtherLogError
-from replog.client.results import LOG_ID_PREFIX_DIGITS, Entry
+from replog.client.results import CHECKPOINT_ID_DIGITS, LOG_ID_PREFIX_DIGITS, format_checkpoint
 
-_ID_DIGITS = 15
 _CHECKPOINT_PATTERN = re.compile(
-    rf"([0-9]{{{_ID_DIGITS}}})(?:-([0-9a-f]{{{LOG_ID_PREFIX_DIGITS}}}))?"
+    rf"([0-9]{{{CHECKPOINT_ID_DIGITS}}})(?:-([0-9a-f]{{{LOG_ID_PREFIX_DIGITS}}}))?"
 )
-
-
-class CheckpointedEntry(Entry, frozen=True, dict=True, gc=True):
-    """An entry with a checkpoint. That is not a field, so the entry is encoded like any other."""
-
-    @property
-    def checkpoint(self) -> str:
-        return vars(self).get("checkpoint") or super().checkpoint
-
-
-def with_checkpoint(entry: Entry, log_id_prefix: str) -> Entry:
-    result = CheckpointedEntry(entry.id, entry.message, entry.topic, entry.time, entry.by)
-    vars(result)["checkpoint"] = _format_checkpoint(entry.id, log_id_prefix)
-    return result
-
-
-def _format_checkpoint(entry_id: int, log_id_prefix: str) -> str:
-    return f"{entry_id:0{_ID_DIGITS}}" + (f"-{log_id_prefix}" if log_id_prefix else "")
 
 
 def parse_offset(value: object, log_id_prefix: str) -> int:
@@ -54,7 +35,7 @@ def parse_offset(value: object, log_id_prefix: str) -> int:
             raise OtherLogError(
                 f"the checkpoint {value} belongs to another log. After `replog restore`, new "
                 "entries reuse the ids of lost ones. If the restore recovered entry "
-                f"{int(match[1])}, store {_format_checkpoint(int(match[1]), log_id_prefix)}. "
+                f"{int(match[1])}, store {format_checkpoint(int(match[1]), log_id_prefix)}. "
                 "Otherwise, also lower the number to the last id that it recovered"
             )
         return int(match[1])
