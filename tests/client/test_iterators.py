@@ -10,7 +10,7 @@ import httpx2
 import pytest
 
 from replog import AsyncClient, Client, ClosedError, TrimmedError, UnreachableError
-from replog.client import backoff, connections, iterators, pagination, read_ahead
+from replog.client import backoff, connections, iterators, pagination, read_ahead, subscriptions
 from tests.client.fake_cluster import URLS, FakeCluster, line, messages, refuse, stream
 from tests.support.waiting import DEADLINE_S
 
@@ -285,7 +285,7 @@ async def test_paused_follow_polls_rarely_but_twice_within_the_shortest_retentio
 async def test_paused_follow_fetches_a_bounded_backlog_and_skips_nothing_after_it(
     next_polls, monkeypatch
 ):
-    monkeypatch.setattr(pagination, "BACKLOG_BYTES_MAX", 1000)
+    monkeypatch.setattr(subscriptions, "BACKLOG_BYTES_MAX", 1000)
     async with following() as (cluster, _, entries):
         cluster.messages = messages(300)
         await pause()
