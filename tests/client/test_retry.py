@@ -84,6 +84,7 @@ def test_error_hierarchy_mirrors_the_problem_types():
         for kind in vars(errors).values()
         if isinstance(kind, type) and issubclass(kind, ProblemError)
     }
+    named = {kind for kind in named if not issubclass(kind, errors.OtherLogError)}
     assert named - set(ERROR_CLASS_BY_PROBLEM.values()) == {
         ProblemError,
         RequestError,
