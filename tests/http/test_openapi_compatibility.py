@@ -19,6 +19,9 @@ with LocalCluster(secondaries=0) as cluster:
     print(httpx2.get(f"{cluster.urls[0]}/openapi.json", timeout=60, trust_env=False).text)
 """
 PROSE = {"description", "summary", "example", "examples"}
+WITHDRAWN = ("/livez/get/tags", "/parameters/from/schema/default", "/properties/writeConcern")
+"""What kept generated clients from compiling or working. Nodes accept the same requests."""
+WIDENED = ("/parameters/where/schema/items/pattern",)
 
 
 def current_document():
@@ -31,6 +34,7 @@ def breaking_changes(old_document, new_document):
     def resolve(part, document):
         if isinstance(part, list):
             return {item.get("name", index): item for index, item in enumerate(part)}
+        part = {**part, **part.get("then", {})}  # Its condition always holds.
         if "$ref" not in part:
             return part
         return {**part, "$ref": document["components"]["schemas"][part["$ref"].split("/")[-1]]}
@@ -56,7 +60,7 @@ def breaking_changes(old_document, new_document):
                 is_kept = as_set(was) >= as_set(now)
             else:
                 is_kept = was == now
-            if not is_kept:
+            if not is_kept and not f"{path}/{key}".endswith(WITHDRAWN + WIDENED):
                 yield f"{path}/{key}"
 
     names = old_document["components"]["schemas"].keys() - new_document["components"]["schemas"]

@@ -56,8 +56,12 @@ APPEND_SCHEMA: Schema = {
                 **nullable_schema(parameter.schema),
             }
             for parameter in OPTION_PARAMETERS
+            if parameter.name != "writeConcern"
         },
     },
+    # As a property, client generators would give it the same name as `write_concern`. If it had a
+    # type here, openapi-typescript would require that type of every field.
+    "patternProperties": {"^writeConcern$": {"description": "An alias of `w`."}},
     "not": {
         "anyOf": [
             {"required": [a.name, b.name]} for a, b in combinations(WRITE_CONCERN_SPELLINGS, 2)
