@@ -42,6 +42,8 @@ QUERIES = (
     "where=user.id=42",
     "where=user.id=731942",
     "where=action=login",
+    "where=action!=login",
+    "where=user.id>=999990",
 )
 
 

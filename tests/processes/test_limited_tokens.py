@@ -61,6 +61,8 @@ def searches():
         yield {"where": f"frequent={value}f"}
         yield {"contains": f"{value}r"}
     yield from ({"by": author} for author in ("beta", "zeta", "acme"))
+    for condition in ("rare|=betar", "rare!=own-x", "rare<c", "rare>=z", "frequent^=bet"):
+        yield {"where": condition}
     yield {"contains": "BETAR", "case": "ignore"}
 
 

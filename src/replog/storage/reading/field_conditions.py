@@ -18,7 +18,7 @@ JsonValue: TypeAlias = "tuple[tuple[str, JsonValue], ...] | list[JsonValue] | st
 """A decoded value. An object is a tuple of pairs, because a key can occur twice, and a number is
 the text that the sender wrote."""
 
-KEYWORDS: Final[Mapping[JsonValue, str]] = {True: "true", False: "false", None: "null"}
+_KEYWORDS: Final[Mapping[JsonValue, str]] = {True: "true", False: "false", None: "null"}
 
 _NUMBER_PATTERN: Final = re.compile(
     r"([-+]?(?:[0-9]++(?:\.[0-9]++)?|\.[0-9]++))(?:[eE]([-+]?)[0-9]++)?"
@@ -81,7 +81,7 @@ class FieldCondition:
 
 
 def _as_text(scalar: JsonValue) -> str:
-    return scalar if isinstance(scalar, str) else KEYWORDS[scalar]
+    return scalar if isinstance(scalar, str) else _KEYWORDS[scalar]
 
 
 def _range_test(operator: Operator, bound: str) -> Callable[[JsonValue], bool]:
@@ -93,7 +93,11 @@ def _range_test(operator: Operator, bound: str) -> Callable[[JsonValue], bool]:
 
 def _parse_number(value: JsonValue) -> Decimal | None:
     """Return the exact value of a number, or of a string that consists of one."""
-    if not isinstance(value, str) or (match := _NUMBER_PATTERN.fullmatch(value)) is None:
+    if not isinstance(value, str):
+        return None
+    if value.isdigit() and value.isascii():  # The common case needs no pattern.
+        return Decimal(value)
+    if (match := _NUMBER_PATTERN.fullmatch(value)) is None:
         return None
     try:
         return Decimal(value)

@@ -12,13 +12,13 @@ from __future__ import annotations
 import json
 import re
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import cache, lru_cache, partial
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Final, NoReturn
 
 from replog.storage.format.lines import encode_message
-from replog.storage.reading.field_conditions import KEYWORDS, FieldCondition, JsonValue, Operator
+from replog.storage.reading.field_conditions import FieldCondition, JsonValue, Operator
 
 ESCAPE_BRANCHES_MAX: Final = 16
 """An escape pattern with more alternatives would be slower than decoding every escaped line."""
@@ -26,9 +26,10 @@ ESCAPE_BRANCHES_MAX: Final = 16
 _CASED_CODE_POINTS: Final = range(0x20000)
 """No character beyond the first two Unicode planes has a case."""
 
-_KEYWORD_BY_TOKEN: Final = {text.encode(): value for value, text in KEYWORDS.items()}
-_AFTER_KEY_PATTERN: Final = rb'\\"(?=(?: |\\[nrt])*+:(?: |\\[nrt])*+(\\"[^\\]*+(?=\\")|[-+.\w]*+))'
-"""Captures a scalar without escapes, including a string's opening quote, or else nothing."""
+_AFTER_KEY_PATTERN: Final = (
+    rb'\\"(?=[ \\nrt]*+: *+(?!null)(?:\\")?+((?<=")[^\\]*+(?=\\")|(?<!")[-+.\w]++|))'
+)
+"""Captures the text of a scalar without escapes, and is empty for any other value but `null`."""
 _UNQUOTED_VALUE_PATTERN: Final = re.compile(r"true|false|null|-?[0-9][-+.0-9eE]*")
 _STRING_OR_BRACKET_PATTERN: Final = re.compile(
     r'"(?:[^"\\]++|\\.)*+"?|(?P<open>[\[{])|(?P<close>[\]}])'
@@ -149,22 +150,21 @@ def value_pattern(value: str, operator: Operator) -> re.Pattern[bytes]:
     return re.compile(rb'%b\\"(?<="%b\\")' % (text, text))
 
 
-def member_test(key: str, condition: FieldCondition) -> Callable[[bytes], bool]:
-    """Return a test of whether a line may have a member whose value passes `condition.test`.
+def may_have_members(
+    lines: Iterable[bytes], key: str, conditions: Iterable[FieldCondition]
+) -> list[bool]:
+    """Return whether each line may meet the ranges and prefixes `conditions`, which end with `key`.
 
-    It considers every key that ends with `key` without escapes, at any depth. A dotted or a
-    duplicate key therefore cannot hide a match.
+    This tests the value of every key that ends with `key` without escapes, at any depth. A dotted
+    or a duplicate key therefore cannot hide a match.
     """
-    find_tokens = re.compile(re.escape(encode_message(key)[1:-1]) + _AFTER_KEY_PATTERN).findall
-    test = condition.test
-
-    def may_match(line: bytes) -> bool:
-        for token in find_tokens(line):
-            if not token or test(_KEYWORD_BY_TOKEN.get(token, token.removeprefix(b'\\"').decode())):
-                return True
-        return False
-
-    return may_match
+    pattern = re.compile(re.escape(encode_message(key)[1:-1]) + _AFTER_KEY_PATTERN)
+    found = [*map(pattern.findall, lines)]
+    texts, failures = [*map(bytes.decode, {*chain.from_iterable(found)})], []
+    for condition in conditions:
+        passing = {b"", *map(str.encode, filter(condition.test, texts))}
+        failures.append(map(passing.isdisjoint, found))
+    return [not any(failed) for failed in zip(*failures, strict=True)]
 
 
 @lru_cache(maxsize=256)

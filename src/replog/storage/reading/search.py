@@ -11,11 +11,12 @@ from __future__ import annotations
 import re
 from array import array
 from bisect import bisect_left, bisect_right
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial, reduce
 from io import BytesIO
-from itertools import compress, repeat
+from itertools import compress, islice, repeat
 from operator import contains, itemgetter, not_
 from time import sleep
 from typing import Final, cast
@@ -31,7 +32,7 @@ from replog.storage.reading.json_search import (
     escape_patterns,
     has_fields,
     has_text,
-    member_test,
+    may_have_members,
     value_pattern,
 )
 from replog.storage.reading.lookup import batches_at, parse_errors_as_damage
@@ -59,8 +60,8 @@ SHORT_LINE_BYTES: Final = 64
 DECODED_BYTES_PER_YIELD: Final = 8 * 1024
 """A scan releases the GIL after decoding this much JSON, which takes about 0.3 ms."""
 
-TESTED_BYTES_PER_YIELD: Final = 64 * 1024
-"""The same for the first pass of a range or a prefix, which does not decode the lines."""
+TESTED_LINES_PER_YIELD: Final = 500
+"""The first pass of a range or a prefix releases the GIL after this many lines, or 1 to 2 ms."""
 
 PLAIN_WORDS_MAX: Final = 3
 """The number of words of a search text that rule out escaped lines before they are decoded."""
@@ -331,10 +332,17 @@ def _mask_of_fields(lines: bytes, count: int, conditions: Sequence[FieldConditio
         # A line without any of the excluded values matches, and need not be decoded.
         undecided = reduce(_union, (_mask_of_values(lines, count, one) for one in conditions))
         return _union(bytes(map(not_, undecided)), _narrow_by_decoding(undecided, lines, is_match))
-    passes = [(_mask_of_values, one) for one in conditions if _requires_text(one)]
-    passes += [(_mask_of_members, one) for one in conditions if one.operator in _MEMBER_OPERATORS]
-    for select, condition in passes:
-        mask = _narrow(mask, select(_select_lines(lines, mask), mask.count(1), condition))
+    conditions_by_key = defaultdict[str, list[FieldCondition]](list)
+    for condition in conditions:
+        if _requires_text(condition):
+            candidates = _select_lines(lines, mask)
+            mask = _narrow(mask, _mask_of_values(candidates, mask.count(1), condition))
+        key = condition.path.rpartition(".")[2]
+        # A number may be an array's index, which the message does not contain.
+        if condition.operator in _MEMBER_OPERATORS and not key.isdecimal():
+            conditions_by_key[key].append(condition)
+    for key, group in conditions_by_key.items():
+        mask = _narrow(mask, _mask_of_members(_select_lines(lines, mask), key, group))
     return _narrow_by_decoding(mask, lines, is_match)
 
 
@@ -342,23 +350,20 @@ def _mask_of_values(lines: bytes, count: int, condition: FieldCondition) -> byte
     """Select the lines that may have one of the values of `condition`, in any field."""
     mask = bytes(count)
     for value in condition.values:
-        plain = _mask_of_pattern(lines, count, value_pattern(value, condition.operator))
-        escaped = _mask_of_escaped(lines, count, value, ignores_case=False)
-        mask = _union(mask, _union(plain, escaped))
+        if has_substring(lines, encode_message(value)[1:-1]):
+            pattern = value_pattern(value, condition.operator)
+            mask = _union(mask, _mask_of_pattern(lines, count, pattern))
+        mask = _union(mask, _mask_of_escaped(lines, count, value, ignores_case=False))
     return mask
 
 
-def _mask_of_members(lines: bytes, count: int, condition: FieldCondition) -> bytes:
-    """Select the lines in which the last key of the path may have a value that passes the test."""
-    key = condition.path.rpartition(".")[2]
-    if key.isdecimal():  # It may be an array's index, which the message does not contain.
-        return b"\1" * count
-    may_match, mask = member_test(key, condition), bytearray()
-    all_lines = BytesIO(lines)
-    while some_lines := all_lines.readlines(TESTED_BYTES_PER_YIELD):
-        mask += bytes(map(may_match, some_lines))
+def _mask_of_members(lines: bytes, key: str, conditions: Sequence[FieldCondition]) -> bytes:
+    """Select the lines that may meet ranges and prefixes whose paths end with `key`."""
+    mask, unread = b"", BytesIO(lines)
+    while some_lines := [*islice(unread, TESTED_LINES_PER_YIELD)]:
+        mask += bytes(may_have_members(some_lines, key, conditions))
         sleep(0)
-    return _union(bytes(mask), _mask_of_escaped(lines, count, key, ignores_case=False))
+    return _union(mask, _mask_of_escaped(lines, len(mask), key, ignores_case=False))
 
 
 def _mask_of_escaped(lines: bytes, count: int, text: str, *, ignores_case: bool) -> bytes:
