@@ -11,6 +11,7 @@ from replog.core.events import (
     AppendRequested,
     ConsumerRequested,
     RequestAbandoned,
+    StopRequested,
 )
 from replog.core.timeouts import derive_timeouts
 from replog.core.types import ticks
@@ -130,3 +131,10 @@ def test_replaced_leader_stops_renewing_a_lease_before_it_can_expire() -> None:
     world.replace_leader()
     world.run(2.0)
     assert isinstance(world.response_to(world.command(CommitOffset(0, lease))), Refused)
+
+
+def test_stopping_leader_holds_no_refusal() -> None:
+    world = Cluster()
+    world.deliver(world.nodes["a"], StopRequested())
+    request = world.ask(FINAL_REFUSALS[RefusalReason.UNKNOWN_ID])
+    assert world.responses[request].reason is RefusalReason.STOPPING

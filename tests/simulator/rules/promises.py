@@ -9,6 +9,7 @@ import json
 from typing import TYPE_CHECKING
 
 from replog.core.effects import (
+    AnswerRead,
     CloseLink,
     Effect,
     Persist,
@@ -162,6 +163,9 @@ class Promises:
         match effect:
             case Send(link, message):
                 self._check_message(link, message)
+            case AnswerRead(has_leader=True) if self.voters:
+                is_member = self.members.get(self.node_id)
+                self.require(is_member, "only a member vouches for a read", self.members)
             case CloseLink(link):
                 self._forget(link)
             case Persist(epoch=epoch):
