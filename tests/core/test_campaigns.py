@@ -39,15 +39,21 @@ def order_campaign(core: Raft) -> bool:
     return has_voted
 
 
-def grant_vote(core: Raft, voter: str) -> None:
+def grant_vote(core: Raft, voter: str, *, age: int = 0) -> None:
     [link] = [remote.link for remote in core.remotes if remote.url == voter]
-    core.step(Received(link, VoteResponse(core.epoch, False, True, core.epoch)))
+    core.step(Received(link, VoteResponse(core.epoch - age, False, True, core.epoch - age)))
 
 
 def damage_of(core: Raft, *, is_tail: bool, version: int = 1) -> DamageChanged:
     head = core.state.durable_head
     damage = Damage(head, None if is_tail else head.last_id, "segment", 0, "a bit flipped", 0)
     return DamageChanged((damage,), head, version)
+
+
+def test_vote_of_an_earlier_epoch_does_not_count(core: Raft) -> None:
+    assert order_campaign(core)
+    grant_vote(core, "c", age=1)
+    assert core.role is RaftRole.CANDIDATE
 
 
 def test_vote_of_a_learner_does_not_count(core: Raft) -> None:

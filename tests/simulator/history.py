@@ -128,7 +128,7 @@ def check_recovery(world: World) -> None:
     _check_linearizable_reads(world, deadline)
     _check_receipt(world, deadline)
     world.clients.check_no_read_waits()
-    if world.profile.has_failover and world.profile.actions:  # Scripts go on to inspect the world.
+    if world.membership.is_stable and world.profile.actions:  # Scripts go on to inspect the world.
         availability.check_availability(world)
 
 
@@ -204,8 +204,13 @@ def _has_converged(world: World) -> bool:
     master = world.master
     if not world.is_serving or not world.is_idle(master):
         return False
-    if world.profile.has_failover and not (
-        world.membership.is_stable and master.core.leader.members is world.membership.committed
+    # A take-over by a node that never had a membership leaves a fixed master.
+    if (
+        world.profile.has_failover
+        and not master.core.is_fixed_leader
+        and not (
+            world.membership.is_stable and master.core.leader.members is world.membership.committed
+        )
     ):
         return False
     logs = set()
