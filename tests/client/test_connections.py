@@ -3,6 +3,7 @@
 import asyncio
 import gzip
 import socket
+import ssl
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from threading import Event, Semaphore
@@ -170,3 +171,27 @@ def test_refusal_before_the_end_of_a_large_request_is_reported():
     refusal = b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n"
     with client_of_raw_server(Client, refusal) as (client, _), pytest.raises(TooLargeError):
         client.append_many(8 * [1_000_000 * "x"])
+
+
+def untrusted_on_macos():
+    error = ssl.SSLCertVerificationError("not trusted")
+    error.verify_code, error.verify_message = -67843, "not trusted"
+    return error
+
+
+@pytest.mark.parametrize(
+    ("cause", "advice"),
+    [
+        (ssl.SSLError(1, "invalid parameter"), "invalid parameter"),
+        (untrusted_on_macos(), "REPLOG_CA"),
+    ],
+)
+def test_error_of_the_systems_trust_store_is_explained(cause, advice):
+    def fail(_):
+        raise httpx2.ConnectError("failed") from cause
+
+    with (
+        Client(URLS[0], retry_for=0, transport=httpx2.MockTransport(fail)) as client,
+        pytest.raises(UnreachableError, match=advice),
+    ):
+        client.get(1)
