@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec import structs
 
-from replog.core.effects import StoreEpoch, StoreLogId, StoreTailLoss
+from replog.core.effects import Send, StoreEpoch, StoreLogId, StoreTailLoss
 from replog.core.events import (
     DamageChanged,
     EpochStored,
@@ -15,9 +15,16 @@ from replog.core.events import (
     StopRequested,
     Ticked,
 )
-from replog.core.messages import FORMAT_VERSION, Damage, Hello, TimeoutNow, VoteResponse
+from replog.core.messages import (
+    FORMAT_VERSION,
+    Damage,
+    Hello,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+)
 from replog.core.raft import Raft, RaftRole
-from replog.core.types import ticks
+from replog.core.types import LogRecency, ticks
 from tests.core.harness.raft_scenarios import bootstrap
 from tests.core.harness.raft_world import RaftWorld
 
@@ -80,6 +87,41 @@ def test_voter_records_a_tail_that_it_loses_while_it_runs(core: Raft, is_tail: b
     effects = core.step(damage_of(core, is_tail=is_tail))
     assert (StoreTailLoss(is_resolved=False) in effects) is is_tail
     assert core.state.has_lost_tail is is_tail
+
+
+def test_candidate_that_lost_its_tail_needs_every_vote() -> None:
+    world = bootstrap(RaftWorld(1, nodes=5))
+    world.run(1.0)
+    core = world.nodes["b"].core
+    core.state.has_lost_tail = True
+    assert order_campaign(core)
+    for voter in "acde":
+        assert core.role is RaftRole.CANDIDATE
+        grant_vote(core, voter)
+    assert core.role is RaftRole.LEADER
+
+
+def ask_for_vote(core: Raft, epoch: int, recency: LogRecency, **options) -> list[bool]:
+    """Return whether each vote that is sent, at once or after the disk write, is granted."""
+    effects = core.step(Received(99, VoteRequest(epoch, "c/1", recency, False, **options)))
+    if any(isinstance(effect, StoreEpoch) for effect in effects):
+        effects += core.step(EpochStored(epoch))
+    return [one.message.is_granted for one in effects if isinstance(one, Send) and one.link == 99]
+
+
+def test_vote_is_granted_and_repeated_only_in_the_current_epoch(core: Raft) -> None:
+    epoch, stale, recent = core.epoch + 2, LogRecency(0, 0, 0), LogRecency(core.epoch, 9, 9)
+    requests = ((0, stale), (1, recent), (0, recent), (0, recent), (1, recent))
+    votes = [ask_for_vote(core, epoch - age, recency) for age, recency in requests]
+    assert votes == [[False], [False], [True], [True], [False]]
+
+
+@pytest.mark.parametrize(("last_id", "accepts_loss"), [(4, False), (4, True), (5, False)])
+def test_vote_needs_the_lost_committed_entries_or_an_accepted_loss(core, last_id, accepts_loss):
+    core.state.has_lost_tail, core.state.commit_index = True, 5
+    recency = LogRecency(core.epoch, last_id, 9)
+    votes = ask_for_vote(core, core.epoch + 1, recency, accepts_loss=accepts_loss)
+    assert votes == [accepts_loss or last_id == 5]
 
 
 def test_stopping_node_does_not_campaign(core: Raft) -> None:
