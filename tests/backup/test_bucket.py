@@ -1,13 +1,13 @@
 """A bucket's errors and retries."""
 
-import time
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler
-from threading import Thread
+from threading import Event, Thread
 from types import SimpleNamespace
 
 import pytest
 
-from replog.backup.bucket import Bucket
+from replog.backup.bucket import UPLOAD_TIMEOUT_S_BY_BYTES_MIN, Bucket
 from replog.core.errors import ArchivedObjectError, BucketError
 from replog.storage.log import SEGMENT_BYTES_MAX
 from replog.testing import free_ports
@@ -94,19 +94,43 @@ def test_configured_number_of_attempts_applies(open_bucket, server, fault):
     assert len(server.paths) == 4
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("step", ["before_upload", "respond"])
-def test_only_a_large_upload_outlasts_the_usual_timeouts(open_bucket, server, monkeypatch, step):
+@pytest.mark.parametrize("size", [900_000, SEGMENT_BYTES_MAX])
+def test_larger_upload_outlasts_the_timeout_of_a_small_one(
+    open_bucket, server, monkeypatch, step, size
+):
     """The server is slow to take the body, as on a slow link, or to answer, as a gateway is."""
     for name in ("CONNECT_TIMEOUT_S", "READ_TIMEOUT_S"):
         monkeypatch.setattr(f"replog.backup.bucket.{name}", 0.05)
+    monkeypatch.setitem(UPLOAD_TIMEOUT_S_BY_BYTES_MIN, 0, 0.05)
+    is_waiting, may_continue = Event(), Event()
+
+    def stall():
+        is_waiting.set()
+        may_continue.wait(60)
+        return whole(b"")
+
     server.respond = lambda: whole(b"")
-    setattr(server, step, lambda: time.sleep(1.5) or whole(b""))
+    setattr(server, step, stall)
     bucket = open_bucket(server.url, AWS_MAX_ATTEMPTS="1")
 
-    bucket.put("segment", bytes(SEGMENT_BYTES_MAX))
-    with pytest.raises(BucketError, match="timeout"):
-        bucket.put("marks", b"small")
+    with ThreadPoolExecutor(1) as threads:
+        upload = threads.submit(bucket.put, "segment", bytes(size))
+        assert is_waiting.wait(60)
+        with pytest.raises(BucketError, match="timeout"):
+            bucket.put("marks", b"small")
+        may_continue.set()
+        upload.result()
+
+
+def test_failed_upload_is_reported_after_its_first_attempt(open_bucket, server):
+    responses = [whole(b""), (503, 0, b""), whole(b"")]
+    server.respond = lambda: responses.pop(0)
+    bucket, attempts_left = open_bucket(server.url), []
+    bucket.on_retry = lambda _: attempts_left.append(len(responses))
+    bucket.put("first", b"")
+    bucket.put("second", b"")
+    assert (attempts_left, responses) == ([1], [])
 
 
 def test_listing_resumes_at_the_page_that_failed(open_bucket, server, pauses):

@@ -39,14 +39,12 @@ _TEMPORARY_STATUSES: Final = frozenset({408, 429, 500, 502, 503, 504})
 _LISTING_FIELDS: Final = ("Name", "IsTruncated", "KeyCount", "Contents")
 """Even an empty listing has one of these. botocore accepts any XML or an empty body as one."""
 
-LARGE_UPLOAD_BYTES_MIN: Final = 1_000_000
-
-LARGE_UPLOAD_TIMEOUT_S: Final = 600.0
-"""How long a large upload may show no progress. Socket buffers and gateways can take a whole
-segment at once, and the response then comes only when they have passed it on."""
-
 CONNECT_TIMEOUT_S: Final = 5.0
 READ_TIMEOUT_S: Final = 20.0
+
+UPLOAD_TIMEOUT_S_BY_BYTES_MIN: Final = {0: 20.0, 200_000: 100.0, 1_000_000: 600.0}
+"""How long an upload may be silent. Socket buffers and gateways can take a whole object at once,
+and the response then comes only when they have passed it on."""
 
 
 def _config(connect_timeout_s: float, read_timeout_s: float) -> Config:
@@ -100,18 +98,26 @@ class Bucket:
         region = os.environ.get("AWS_REGION") or None  # botocore reads only AWS_DEFAULT_REGION.
         with self._translated_errors("use", ""):
             session = botocore.session.get_session()
-            create = partial(session.create_client, "s3", region_name=region)
-            client = create(config=_config(CONNECT_TIMEOUT_S, READ_TIMEOUT_S))
-            patient_client = create(config=_config(LARGE_UPLOAD_TIMEOUT_S, LARGE_UPLOAD_TIMEOUT_S))
             self._attempts_max: int | None = session.get_config_variable("max_attempts")
-        self._client = cast("_S3Client", client)
-        self._large_upload_client = cast("_S3Client", patient_client)
+
+            def create_client(config: Config) -> _S3Client:
+                client = session.create_client("s3", region_name=region, config=config)
+                return cast("_S3Client", client)
+
+            self._client = create_client(_config(CONNECT_TIMEOUT_S, READ_TIMEOUT_S))
+            # botocore's own five attempts would hide a hung upload for five timeouts.
+            attempts = Config(retries={"total_max_attempts": self._attempts_max or 1})
+            self._upload_clients = {
+                bytes_min: create_client(_config(timeout_s, timeout_s).merge(attempts))
+                for bytes_min, timeout_s in UPLOAD_TIMEOUT_S_BY_BYTES_MIN.items()
+            }
         self._has_responded = False
         self.on_retry: Callable[[BucketError], None] = lambda _: None
 
     def put(self, key: str, data: bytes) -> None:
         digest = b64encode(md5(data, usedforsecurity=False).digest()).decode()
-        client = self._client if len(data) < LARGE_UPLOAD_BYTES_MIN else self._large_upload_client
+        clients = self._upload_clients
+        client = clients[max(bytes_min for bytes_min in clients if bytes_min <= len(data))]
         upload = partial(client.put_object, Body=data, ContentMD5=digest, **self._locate(key))
         self._request("write", key, upload)
 
