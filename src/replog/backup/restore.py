@@ -64,7 +64,7 @@ def restore_backup(
     filesystem, directory, state = PosixFilesystem(), target.directory, target.state
     files = [FileRange(extent.name, 0, extent.size) for extent in source.extents]
     with ExitStack() as cleanup:
-        target.delete_partial_log()
+        target.begin_copy()
         cleanup.enter_context(_removing_log_on_failure(target))
         log = Log.open(filesystem, directory, log_id=None)
         cleanup.callback(log.close)

@@ -14,7 +14,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from replog.core.errors import ConfigurationError, OutOfSpaceError, StorageError
+from replog.core.errors import BucketError, ConfigurationError, OutOfSpaceError, StorageError
 from replog.node.directory import (
     LOCK_NAME,
     SEGMENTS_NAME,
@@ -28,16 +28,23 @@ from replog.storage.files import PosixFilesystem, to_storage_error
 from replog.storage.node_state import StoredNodeState, store_node_state
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class RestoreTarget:
     """A locked directory whose log files, if it has any, come from an unfinished restore.
 
     Attributes:
         state: the node's identity and epoch, from which the caller derives the final node.json.
+        has_begun_copy: the source has passed its checks, so a failure is no longer a refusal.
     """
 
     directory: str
     state: StoredNodeState
+    has_begun_copy: bool = False
+
+    def begin_copy(self) -> None:
+        """Delete what an earlier attempt left. Raises: StorageError."""
+        self.has_begun_copy = True
+        self.delete_partial_log()
 
     def delete_partial_log(self) -> None:
         """Raises: StorageError."""
@@ -56,14 +63,14 @@ class RestoreTarget:
 
 
 @contextmanager
-def open_restore_target(
-    directory: str, *, unmark_on: type[BaseException] = Exception
-) -> Iterator[RestoreTarget]:
+def open_restore_target(directory: str, *, is_archive: bool = False) -> Iterator[RestoreTarget]:
     """Lock `directory`, which may be missing, and mark it until the caller stores the final state.
 
+    A refusal, which is an error before `begin_copy`, leaves the directory as it was. The mark stays
+    after any other failure, after Ctrl-C, and if a bucket fails while it is being verified.
+
     Args:
-        unmark_on: the failures that remove the mark again, if they leave no segments. By default,
-            Ctrl-C keeps it, as a kill does.
+        is_archive: remove the mark after any failure, because an erasure needs an empty directory.
 
     Raises:
         ReplogError: the directory is in use, holds a log, or cannot be written.
@@ -82,9 +89,11 @@ def open_restore_target(
         try:
             target.mark_as_unfinished()
             yield target
-        except unmark_on as error:
+        except BaseException as error:
+            is_interrupted = isinstance(error, BucketError) or not isinstance(error, Exception)
+            keeps_mark = (is_interrupted or target.has_begun_copy) and not is_archive
             with suppress(OSError, StorageError):
-                if not any(path.glob(f"{SEGMENTS_NAME}/*")):
+                if not keeps_mark and not any(path.glob(f"{SEGMENTS_NAME}/*")):
                     _unmark(target, before, is_new=is_new)
             if not isinstance(error, OutOfSpaceError):
                 raise

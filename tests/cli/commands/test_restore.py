@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from replog.backup.backup import Backup, DirectoryStore
 from replog.backup.offsets import OffsetSnapshot, encode_offsets, load_offsets
 from replog.cli import directory_check
-from replog.core.errors import StorageError
+from replog.core.errors import BucketError, StorageError
 from replog.core.types import EntryId, Epoch, LogId
 from replog.node.directory import load_state, lock_directory, open_directory
 from replog.node.status import Role
@@ -174,8 +174,21 @@ def test_restore_to_a_full_disk_removes_only_its_own_files(backup, tmp_path, mon
     done = run("restore", "--from", backup, data)
 
     assert (done.exit_code, os.strerror(errno.ENOSPC) in done.stderr) == (1, True)
-    assert sorted(os.listdir(data)) == ["notes.txt", "quarantine"]
+    assert sorted(os.listdir(data)) == ["lock", "node.json", "notes.txt", "quarantine"]
     assert "automatically" not in done.stderr
+    assert_is_unfinished(data, tmp_path)
+
+
+def test_restore_whose_bucket_fails_during_the_verification_stays_unfinished(
+    backup, tmp_path, monkeypatch
+):
+    def lose_the_bucket(*_):
+        raise BucketError("the connection was lost")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(directory_check, "verify_directory", lose_the_bucket)
+        assert run("restore", "--from", backup, tmp_path / "data").exit_code == 1
+    assert_is_unfinished(tmp_path / "data", tmp_path)
 
 
 def assert_is_unfinished(directory, tmp_path):
