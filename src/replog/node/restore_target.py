@@ -47,11 +47,19 @@ class RestoreTarget:
         self.delete_partial_log()
 
     def delete_partial_log(self) -> None:
-        """Raises: StorageError."""
-        names = (SEGMENTS_NAME, "index", "marks", "marks.new")
+        """Delete only what a restore writes, because the directory may hold other files.
+
+        Raises: StorageError.
+        """
+        directory = Path(self.directory)
         try:
-            for path in filter(Path.exists, map(Path(self.directory).joinpath, names)):
-                (shutil.rmtree if path.is_dir() else Path.unlink)(path)
+            with suppress(FileNotFoundError):
+                shutil.rmtree(directory / SEGMENTS_NAME)
+            indexes = directory.glob("index/[0-9]*.index*")
+            for path in (*indexes, directory / "marks", directory / "marks.new"):
+                path.unlink(missing_ok=True)
+            with suppress(OSError):
+                (directory / "index").rmdir()
         except OSError as error:
             raise to_storage_error(error, f"{self.directory} cannot be emptied") from error
 

@@ -191,6 +191,14 @@ def test_restore_whose_bucket_fails_during_the_verification_stays_unfinished(
     assert_is_unfinished(tmp_path / "data", tmp_path)
 
 
+def test_restore_keeps_other_files_in_a_directory_named_index(backup, tmp_path):
+    page = tmp_path / "data" / "index" / "page.html"
+    page.parent.mkdir(parents=True)
+    page.touch()
+    assert run("restore", "--from", backup, tmp_path / "data").exit_code == 0
+    assert page.exists()
+
+
 def assert_is_unfinished(directory, tmp_path):
     for role in Role:
         with pytest.raises(StorageError, match="Repeat the restore"):
