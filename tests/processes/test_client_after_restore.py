@@ -15,7 +15,7 @@ from tests.support.waiting import DEADLINE_S, wait_until
 pytestmark = pytest.mark.slow
 
 KEPT, LOST = 3, 20
-CONSUMERS = ("kept", "kept-with-after", "lost", "lost-with-after", "busy")
+CONSUMERS = ("kept", "kept-with-after", "lost", "lost-with-after", "busy", "filtered")
 
 
 def start_consumer(threads, url, name, stop, is_unblocked):
@@ -26,7 +26,8 @@ def start_consumer(threads, url, name, stop, is_unblocked):
     def run():
         with Client(url, retry_for=None) as client:
             after = (lambda: KEPT + LOST) if name.endswith("after") else None
-            client.consume(name, handle, after=after, stop=stop)
+            where = "n>1" if name == "filtered" else None
+            client.consume(name, handle, where=where, after=after, stop=stop)
 
     return threads.submit(run)
 
@@ -51,7 +52,7 @@ def restored(tmp_path_factory):
             "replog.client.consumer.lease.log.warning", lambda *a: waiting.append(a)
         )
         writer.append_many(KEPT * ["kept"])
-        for name in ("kept", "kept-with-after", "busy"):
+        for name in ("kept", "kept-with-after", "busy", "filtered"):
             writer.set_consumer(name, "start")
         backup = replog("backup", directory / "backup", "--url", url)
         assert backup.returncode == 0, backup.stderr
@@ -95,7 +96,7 @@ def test_consumers_of_the_old_log_do_not_move_the_restored_offsets(restored):
         running.exception(DEADLINE_S)
     with Client(restored.url) as client:
         offsets = {one.name: one.handled_id for one in client.consumers()}
-    assert offsets == {"kept": 0, "kept-with-after": 0, "busy": 0}
+    assert offsets == {"kept": 0, "kept-with-after": 0, "busy": 0, "filtered": 0}
 
 
 @pytest.mark.parametrize("iterator", ["reading", "following"])
