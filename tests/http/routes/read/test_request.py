@@ -345,7 +345,7 @@ def test_value_never_becomes_an_operator(operator, value):
         ("a[0]>1", "brackets"),
         (">=1", "status>=400"),
         ("a", "error^="),
-        ("a>=1 AND a<5", "once for each"),
+        *((text, "once for each") for text in ("a>=1 AND a<5", "a>1 and b=2", "a<1||b=2")),
         ("a|=1,a|=1,a|=2", "each value once"),
     ],
 )

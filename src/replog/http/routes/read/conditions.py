@@ -20,7 +20,11 @@ _STRICT_RANGE = re.compile(r"(.*?)(<|(?<!-)>|\Z)(.*)", re.DOTALL)
 """In `a->b`, it finds no operator, so that the arrow is refused as part of the path."""
 _OPERATORS_RULE = "the operators are =, |= (any of), != (not), <, <=, >, >= and ^= (prefix)"
 
+_CONJUNCTION = r"(?:\s(?i:and|or)\s|&&|\|\|)"
+_CONJUNCTION_RULE = "a condition has one operator. Give where once for each condition"
+
 _UNSUPPORTED_PATHS = (
+    (re.compile(rf"^[^<>]*[<>].*{_CONJUNCTION}"), _CONJUNCTION_RULE),  # As in `n>1 AND user=ann`.
     (re.compile(r"[!<>~^*|:]\s*$"), _OPERATORS_RULE),
     (re.compile(r"^\s|\s$"), "a path cannot begin or end with a space"),
     (re.compile(r"""^$|^[$@]?\.|^["'`]|->"""), "a path consists of keys and dots between them"),
@@ -31,7 +35,7 @@ _UNSUPPORTED_PATHS = (
 )
 """The syntax of query languages. Taken as part of a key, it would silently match nothing."""
 
-_SECOND_OPERATOR = re.compile(r"^[<>]|(?:\s(?:and|or)\s|&&|\|\|)[^<>=]{0,100}[<>=]", re.IGNORECASE)
+_SECOND_OPERATOR = re.compile(rf"^[<>]|{_CONJUNCTION}[^<>=]{{0,100}}[<>=]")
 """Matches a bound such as that of `n>=1 AND n<=5`, which would silently be compared as text."""
 
 
@@ -87,7 +91,7 @@ def _interpret(text: str, path: str, operator: Operator, value: str) -> FieldCon
     meanings = _meanings(value)
     if operator in RANGE_OPERATORS:
         if _SECOND_OPERATOR.search(value):
-            raise _refusal(text, "a condition has one operator. Give where once for each condition")
+            raise _refusal(text, _CONJUNCTION_RULE)
         if not value.strip(" =") or len(meanings) > 1:
             example = f"{path}{operator.value}{meanings[-1].strip(' =') or 400}"
             reason = "a range needs a bound without quotes or spaces around it"
