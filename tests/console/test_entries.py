@@ -176,6 +176,7 @@ def test_terms_are_understood_in_any_order_or_refused(url, browser):
     assert_understood('where:name="Ann Lee" "by:x"', where="name=Ann Lee", contains="by:x")
     assert_understood("https://a.example/?b=1", contains="https://a.example/?b=1")
     assert_understood("status >= 400 <b>", where="status>=400", contains="<b>")
+    assert_understood("action!= view", where="action!=view")
     assert_understood("error^= paid error^=", where="error^=", contains="paid")
     assert_understood('"first name"!="Ann Lee"', where="first name!=Ann Lee")
     for condition in ("$id=1", "2fa=on", "aws:region=eu", "ok?=1", "user[name]<b", "a>b=c"):

@@ -10,9 +10,11 @@ const PRINTED_CHARS_MAX = 200 // This many fit into a condition after any plain 
 
 const QUOTED = String.raw`"(?:\\.|[^"\\])*"`
 const QUOTED_PATTERN = new RegExp(`^${QUOTED}$`, 's')
+const WORD_AHEAD = String.raw`(?=[^\s"=<>:]+(?!\S))`
 // An operator with a space before it joins its neighbours. `error^= paid` and `a <b>` are two terms.
+// `a!= view` is one, because as two it would find the text that it was meant to exclude.
 const TERM_PATTERN = new RegExp(
-  String.raw`(?:${QUOTED}|\s+(?:[!<>^|]?=|[<>](?=[-\d\s]))\s*|\S)+`,
+  String.raw`(?:${QUOTED}|\s+(?:[!<>^|]?=|[<>](?=[-\d\s]))\s*|[!|<>]=\s+${WORD_AHEAD}|\S)+`,
   'gs',
 )
 const TYPED_PATTERN = new RegExp(
