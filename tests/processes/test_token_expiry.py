@@ -73,7 +73,7 @@ def test_expiry_can_be_a_date_or_a_time_or_absent(shared, given, expires):
 
 def test_invalid_expiry_creates_no_token(shared):
     for expires in (
-        *("", "90", "0d", "-1d", "1y", "never", "nand", "99999d", 90, "20301231"),
+        *("", "90", "0d", "-1d", "1y", "3M", "never", "nand", "99999d", 90, "20301231"),
         *("2020-01-01", "2100-02-30", "2100-01-01T12:00", "9999-12-31T23:59:59-23:00"),
     ):
         response = create(shared, "invalid", expires)
@@ -107,7 +107,7 @@ def test_token_is_reported_before_it_expires_and_never_comes_back(tmp_path):
             clock.set(days * DAY_S)
 
     with cluster:
-        long, short = (create(cluster, *each).json() for each in (("ann", "20d"), ("bob", "14d")))
+        long, short = (create(cluster, *each).json() for each in (("ann", "20d"), ("bob", "2w")))
         shutil.copy(cluster.node["a"].secrets / "tokens.json", tmp_path / "old-tokens.json")
         assert "expires" not in cluster.run("doctor").stdout
 
