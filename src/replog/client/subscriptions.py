@@ -37,7 +37,7 @@ from replog.client.results import (
     NodeStatus,
     parse_cursor,
 )
-from replog.client.retry import Retrier, RoundFailures
+from replog.client.retry import STATUS_LOG_FOUND_ELSEWHERE, Retrier, RoundFailures
 from replog.client.transport import ByteStream, is_closed_locally
 from replog.client.wire import (
     HEALTH_REQUEST,
@@ -68,7 +68,6 @@ POLL_TIMEOUT_S = 1.0
 """The time limit of a poll's request, before `RESPONSE_GRACE_S`. Other polls wait meanwhile."""
 POLL_PAGE_ENTRIES = 1000
 
-STATUS_LOG_FOUND_ELSEWHERE = "log-found-elsewhere"
 STALLED_STATUSES = frozenset(
     {"no-master", "superseded", "disk-full", "disk-hangs", STATUS_LOG_FOUND_ELSEWHERE}
 )
