@@ -12,11 +12,17 @@ import re
 from typing import SupportsIndex
 
 from replog.client.errors import OtherLogError
-from replog.client.results import CHECKPOINT_ID_DIGITS, LOG_ID_PREFIX_DIGITS, format_checkpoint
+from replog.client.results import (
+    CHECKPOINT_ID_DIGITS,
+    LOG_ID_PREFIX_DIGITS,
+    Entry,
+    format_checkpoint,
+)
 
 _CHECKPOINT_PATTERN = re.compile(
     rf"([0-9]{{{CHECKPOINT_ID_DIGITS}}})(?:-([0-9a-f]{{{LOG_ID_PREFIX_DIGITS}}}))?"
 )
+CheckpointedEntry = Entry  # The pickles of release 1.3.0 refer to this name.
 
 
 def parse_offset(value: object, log_id_prefix: str) -> int:
