@@ -19,9 +19,14 @@ with LocalCluster(secondaries=0) as cluster:
     print(httpx2.get(f"{cluster.urls[0]}/openapi.json", timeout=60, trust_env=False).text)
 """
 PROSE = {"description", "summary", "example", "examples"}
-WITHDRAWN = ("/livez/get/tags", "/parameters/from/schema/default", "/properties/writeConcern")
-"""What kept generated clients from compiling or working. Nodes accept the same requests."""
-WIDENED = ("/parameters/where/schema/items/pattern",)
+ALLOWED_CHANGES = {
+    # These three kept generated clients from compiling or working. Nodes accept the same requests.
+    "/livez/get/tags": ["cluster"],
+    "/parameters/from/schema/default": None,
+    "/properties/writeConcern": None,
+    "/parameters/where/schema/items/pattern": "^[^=]+[=<>]",  # It matches more than before.
+}
+"""The only new value that each location may have. None means that it is absent."""
 
 
 def current_document():
@@ -60,8 +65,10 @@ def breaking_changes(old_document, new_document):
                 is_kept = as_set(was) >= as_set(now)
             else:
                 is_kept = was == now
-            if not is_kept and not f"{path}/{key}".endswith(WITHDRAWN + WIDENED):
-                yield f"{path}/{key}"
+            location = f"{path}/{key}"
+            allowed = [value for end, value in ALLOWED_CHANGES.items() if location.endswith(end)]
+            if not is_kept and now not in allowed:
+                yield location
 
     names = old_document["components"]["schemas"].keys() - new_document["components"]["schemas"]
     return sorted([*names, *compare(old_document["paths"], new_document["paths"], "")])
@@ -92,3 +99,14 @@ def test_comparison_detects_a_breaking_change(change):
     changed = current_document()
     change(changed["components"]["schemas"])
     assert breaking_changes(current_document(), changed)
+
+
+@pytest.mark.slow
+def test_comparison_detects_another_change_where_one_is_allowed():
+    changed = current_document()
+    [where] = [
+        one for one in changed["paths"]["/logs"]["get"]["parameters"] if one["name"] == "where"
+    ]
+    where["schema"]["items"]["pattern"] = "^[a-z]+="
+    changed["paths"]["/livez"]["get"]["tags"] = ["operations"]
+    assert len(breaking_changes(current_document(), changed)) == 2
