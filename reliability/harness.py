@@ -66,6 +66,7 @@ class Harness:
         needs: The prerequisites of every case.
         is_parallel: Whether cases measure no times and may run concurrently.
         family: The name under which the results of several harnesses are added up, if any.
+        has_counterpart: Whether another harness runs the same test in the other mode.
     """
 
     name: str
@@ -82,3 +83,4 @@ class Harness:
     needs: tuple[Prerequisite, ...] = ()
     is_parallel: bool = False
     family: str = ""
+    has_counterpart: bool = False

@@ -33,7 +33,7 @@ def update_document(text: str, commit: str, journals: Mapping[Harness, Journal])
         if not units:
             missing.setdefault("did not run", []).append(harness.name)
             continue
-        if Mode.NO_CLUSTER not in units:
+        if Mode.NO_CLUSTER not in units and not harness.has_counterpart:
             for mode in {Mode.FAILOVER, Mode.FIXED} - units.keys():
                 missing.setdefault(f"did not run with {mode}", []).append(harness.name)
         families.setdefault(harness.family or harness.name, {})[harness] = journal

@@ -246,7 +246,8 @@ HARNESSES = (
         guarantee="appends continue while a majority is healthy",
         method=(
             "with failover: a one-minute outage, links of 1 to 8 Mbit/s, a hung or full disk on "
-            "the master, and voters that cannot reach each other"
+            "the master, and voters that cannot reach each other; appends must resume within "
+            f"{RESUME_TIMEOUT_S:.0f} s"
         ),
         unit="faults",
         cases=3 * len(FAULTS),

@@ -409,7 +409,8 @@ HARNESSES = (
         row=8,
         guarantee="the cluster stays safe and recovers after a partition",
         method=(
-            "each connection goes through a proxy that stalls, drops, corrupts, delays and resets"
+            "each connection goes through a proxy that stalls, drops, corrupts, delays and "
+            f"resets; the cluster must recover within {RECOVERY_TIMEOUT_S:.0f} s"
         ),
         unit="partitions",
         cases=CASES,

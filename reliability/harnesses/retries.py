@@ -269,7 +269,8 @@ HARNESSES = (
         guarantee="retries never hang or create duplicates",
         method=(
             "clients wait, time out or disconnect, and retry with idempotency "
-            "keys while nodes are killed and delayed"
+            "keys while nodes are killed and delayed; each must get a response within "
+            f"{RESPONSE_TIMEOUT_S:.0f} s"
         ),
         unit="retries",
         cases=10_000 // RETRIES,

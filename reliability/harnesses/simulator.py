@@ -42,6 +42,7 @@ HARNESSES = (
         mode_of=always(Mode.FIXED),
         minutes=1.5,
         is_parallel=True,
+        has_counterpart=True,
     ),
     Harness(
         name="elections",
@@ -56,5 +57,6 @@ HARNESSES = (
         mode_of=always(Mode.FAILOVER),
         minutes=3,
         is_parallel=True,
+        has_counterpart=True,
     ),
 )

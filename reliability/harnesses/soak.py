@@ -220,7 +220,10 @@ HARNESSES = (
         name="soak",
         row=16,
         guarantee="memory, descriptors and threads stay flat, and all other guarantees hold",
-        method="clients run at half load, and a random fault occurs each minute",
+        method=(
+            "clients run at half load, and a random fault occurs each minute; a node that is never "
+            "stopped may grow by 8 MiB, four file descriptors and one thread"
+        ),
         unit="minutes",
         cases=36,
         per_case=MINUTES,

@@ -112,6 +112,13 @@ def test_document_lists_harnesses_and_modes_that_did_not_run(journal: Journal) -
     ]
 
 
+def test_document_omits_a_mode_that_another_harness_tests(journal: Journal) -> None:
+    journal.add(Result(case=4, counts={NOT_REACHED: 1}))
+    harness = dataclasses.replace(FAKE, has_counterpart=True)
+    written = update_document(DOCUMENT.read_text(), "abc123", {harness: journal})
+    assert "`fake`" not in written.partition("## Not tested")[2]
+
+
 def test_resumed_run_uses_only_the_rest_of_its_time(tmp_path: Path) -> None:
     harness = dataclasses.replace(FAKE, cases=100)
 
