@@ -117,6 +117,18 @@ def test_file_is_kept_if_only_a_block_after_the_repaired_range_is_unreadable():
     assert quarantined(disk) == [before]
 
 
+@pytest.mark.parametrize("bad_ids", [(), (20,)])
+def test_repair_of_the_end_of_a_segment_leaves_the_next_one_out_of_the_quarantine(bad_ids):
+    """That file stays in the log, so later appends would change a hard link to it."""
+    disk = disk_with_bad_blocks(*bad_ids)
+    span = [batch.span for batch in ORIGINAL.batches if batch.path == FIRST][-1]
+    disk.flip_bit(FIRST, span.entries_start + 30, 0)
+    before = files_of(disk)[FIRST]
+    repair_first_range(opened(disk))
+    assert files_of(disk)[FIRST] == ORIGINAL.files[FIRST]
+    assert quarantined(disk) == [before[span.start :]]
+
+
 @pytest.mark.parametrize("change", [repair_first_range, truncate_at_damage])
 @pytest.mark.parametrize(("call", "error"), [("link", errno.EPERM), ("write", errno.ENOSPC)])
 def test_change_fails_without_a_trace_if_the_file_cannot_be_kept_or_replaced(change, call, error):
