@@ -69,11 +69,11 @@ def describe_damaged_log(damage: Damage, peers: Sequence[Peer]) -> str:
     elif all(peer.is_active and last_available_id(peer) < damage.first_id for peer in peers):
         remedy = f"None of {others} has the entries"
     text = f"{describe_damage(damage)}; nothing was stored. {remedy}. {CORRUPTION_ADVICE}"
-    if damage.last_id is not None:  # A start may not find this damage, so the flag would miss it.
+    if damage.last_id is not None:  # The flag would also give up the intact entries after it.
         return text
     return (
         f"{text}. If no backup has them either, start this node with {ACCEPT_LOSS_FLAGS}, which "
-        "keeps only the entries before the damage"
+        "keeps only the entries before the oldest damage that `replog verify` finds"
     )
 
 
