@@ -38,6 +38,7 @@ JAVASCRIPT_MODULES = (
 )
 """The console's JavaScript modules, each listed after the modules that it imports."""
 
+_COMMENT_LINE_PATTERN = re.compile(r"^ *// .*\n", re.MULTILINE)
 _IMPORT_PATTERN = re.compile(r"^import (\{[^}]+\}) from '\./(\w+)\.js'$", re.MULTILINE)
 _EXPORT_PATTERN = re.compile(
     r"^export (?=(?:const|class|function|async function) (\w+))", re.MULTILINE
@@ -79,7 +80,7 @@ def _read_asset(name: str) -> str:
 
 def _wrap_module(module: str) -> str:
     """Rewrite an ES module as an immediately invoked function that returns its exports."""
-    text = _read_asset(f"{module}.js")
+    text = _COMMENT_LINE_PATTERN.sub("", _read_asset(f"{module}.js"))
     exported = ", ".join(_EXPORT_PATTERN.findall(text))
     text = _EXPORT_PATTERN.sub("", _IMPORT_PATTERN.sub(r"const \1 = \2_js", text))
     return f"const {module}_js = (() => {{\n{text}return {{ {exported} }}\n}})()\n"
