@@ -15,8 +15,8 @@ from pathlib import Path
 from replog.core.messages import Batches
 from replog.core.topics import add_topics
 from replog.core.types import EntryId, Epoch, LogId
-from replog.node.directory import open_directory
-from replog.node.status import Role
+from replog.node.disk.directory import open_directory
+from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.batches import encode_batch
 from replog.storage.format.lines import encode_message, header_line

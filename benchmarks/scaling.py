@@ -32,8 +32,8 @@ from replog.cli.main import app
 from replog.core.leader.append.deduplication import KeyWindow
 from replog.core.types import EntryId
 from replog.mirror.copier import Copier, FsyncRequirements
-from replog.node.directory import open_directory
-from replog.node.status import Role
+from replog.node.disk.directory import open_directory
+from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.lines import format_time
 from tests.mirror.nats_servers import LOGIN, STREAM, NatsServers

@@ -28,7 +28,7 @@ CORE = (
     "raft leader.leader leader.membership_changes leader.reads leader.held_responses "
     "follower.follower follower.handshake follower.reads retention"
 )
-NODE = "bootstrap executor disk_worker links"
+NODE = "startup.bootstrap executor disk.disk_worker links"
 MODULES = (
     *(f"replog.core.{name}" for name in CORE.split()),
     *(f"replog.node.{name}" for name in NODE.split()),

@@ -16,7 +16,7 @@ from replog.http.limits import ClientTimeouts, Limits
 from replog.http.peers.peer_client import NoResponseError, PeerClient
 from replog.http.server import listener
 from replog.http.server.connection import BufferBudget, HttpProtocol, ServerState, SharedBodyBudget
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
 from tests.http.fake_node import FakeNode
 from tests.http.raw import Connection, request_bytes
 from tests.http.server_clock import ManualClock

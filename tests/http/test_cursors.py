@@ -8,7 +8,7 @@ import pytest
 
 from replog import AsyncClient, Client, OtherLogError
 from replog.core.types import LogId
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
 from tests.http.entries import append
 from tests.http.fake_node import HEALTH
 from tests.http.server_pool import PooledServer

@@ -14,9 +14,9 @@ from replog.config import load_settings
 from replog.core.effects import AppendPending, RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
 from replog.http.routes.administration.health import health_fields
+from replog.node.monitoring.status import Receipt, Role
 from replog.node.node import start_node
 from replog.node.pending_requests import AppendCommand
-from replog.node.status import Receipt, Role
 from replog.storage.format.lines import encode_message
 from tests.http.fake_node import URLS, FakeNode
 from tests.http.schema_check import api_schemas, schema_violations

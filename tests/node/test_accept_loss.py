@@ -7,8 +7,8 @@ import pytest
 
 from replog.core.errors import OutOfSpaceError
 from replog.core.types import EntryId, Epoch, LogId, NodeId
-from replog.node.directory import open_directory
-from replog.node.status import Role
+from replog.node.disk.directory import open_directory
+from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
 from tests.support.faulty_disk import FaultyFilesystem
 

@@ -3,7 +3,7 @@
 import logging
 
 from replog.core.effects import LogEvent
-from replog.node import append_trace
+from replog.node.monitoring import append_trace
 from tests.support.nodes import until
 
 

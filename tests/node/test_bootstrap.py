@@ -21,11 +21,11 @@ from replog.core.leader.single_voter.startup import SingleVoterOptions
 from replog.core.membership import Member, Members
 from replog.core.timeouts import derive_timeouts
 from replog.core.types import EntryId, Position
-from replog.node import bootstrap
-from replog.node.bootstrap import initial_visible_id
-from replog.node.directory import open_directory
-from replog.node.disk_worker import DiskWorker
-from replog.node.status import Role
+from replog.node.disk.directory import open_directory
+from replog.node.disk.disk_worker import DiskWorker
+from replog.node.monitoring.status import Role
+from replog.node.startup import bootstrap
+from replog.node.startup.bootstrap import initial_visible_id
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import append_durably, open_log
 from tests.support.waiting import DEADLINE_S

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from replog.core.errors import OutOfSpaceError
-from replog.node.directory import open_directory
+from replog.node.disk.directory import open_directory
 from replog.storage.log import Log
 from tests.support.nodes import until
 

@@ -12,8 +12,8 @@ from replog.core.errors import DamagedLogError
 from replog.core.events import DamageChanged, HeadsFound, LinkId
 from replog.core.messages import Batches, Fetch
 from replog.core.types import GENESIS, EntryId, Epoch
-from replog.node.directory import open_directory
-from replog.node.status import Receipt, Role
+from replog.node.disk.directory import open_directory
+from replog.node.monitoring.status import Receipt, Role
 from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
 from tests.support.fake_master import FakeMaster

@@ -17,9 +17,9 @@ from replog.core.errors import (
 )
 from replog.core.membership import Members
 from replog.core.types import EntryId, Epoch, LogId, NodeId
-from replog.node.directory import open_directory
-from replog.node.restore_from_peers import RestoreError, restore
-from replog.node.status import Role
+from replog.node.disk.directory import open_directory
+from replog.node.monitoring.status import Role
+from replog.node.startup.restore_from_peers import RestoreError, restore
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.trailers import TrailerFields
 from tests.simulator.disk import SimFilesystem

@@ -31,16 +31,16 @@ from replog.core.events import (
 from replog.core.membership import Members
 from replog.core.messages import Batches, Damage
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Position
-from replog.node.directory import open_directory
-from replog.node.disk_jobs import ProbeDisk
-from replog.node.disk_worker import INLINE_WRITE_BYTES_MAX, DiskWorker
-from replog.node.status import Role
+from replog.node.disk.directory import open_directory
+from replog.node.disk.disk_jobs import ProbeDisk
+from replog.node.disk.disk_worker import INLINE_WRITE_BYTES_MAX, DiskWorker
+from replog.node.monitoring.status import Role
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S
 
-FAST_FSYNC_MAX_S = "replog.node.disk_worker.FAST_FSYNC_MAX_S"
-INLINE_WRITE_WINDOW_S = "replog.node.disk_worker.INLINE_WRITE_WINDOW_S"
+FAST_FSYNC_MAX_S = "replog.node.disk.disk_worker.FAST_FSYNC_MAX_S"
+INLINE_WRITE_WINDOW_S = "replog.node.disk.disk_worker.INLINE_WRITE_WINDOW_S"
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,7 @@ from replog.core.events import BatchesSent, LinkClosed, LinkId, Received, Ticked
 from replog.core.messages import Acknowledgement
 from replog.core.types import EntryId, Epoch, Head
 from replog.node.driver import CoreDriver
-from replog.node.entry_trace import EntryTrace
+from replog.node.monitoring.entry_trace import EntryTrace
 from tests.support.nodes import Nodes, until
 
 

@@ -10,7 +10,7 @@ from replog.core.effects import RefusalReason, Refused
 from replog.core.errors import ConfigurationError, DirectoryLockedError, StorageError
 from replog.core.messages import CommitUpdate
 from replog.core.types import GENESIS, EntryId, Epoch
-from replog.node.restore_from_peers import RestoreError, restore
+from replog.node.startup.restore_from_peers import RestoreError, restore
 from tests.project.source import ROOT
 from tests.support.fake_master import FakeMaster, batch
 from tests.support.nodes import until

@@ -14,9 +14,9 @@ from replog.core.errors import SyncFailedError
 from replog.core.events import BatchesSent
 from replog.core.messages import Batches, CommitUpdate, Heartbeat, TimeoutNow, VoteResponse
 from replog.core.types import GENESIS
-from replog.node.disk_jobs import DiskEffect
+from replog.node.disk.disk_jobs import DiskEffect
+from replog.node.disk.read_jobs import BatchesRead, ReverifyBatches
 from replog.node.executor import OPEN_REQUESTS_MAX, EffectExecutor
-from replog.node.read_jobs import BatchesRead, ReverifyBatches
 from tests.support.nodes import until
 
 BATCHES = Batches(1, GENESIS, GENESIS, 0)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from replog.node.health import failover_readiness
+from replog.node.monitoring.health import failover_readiness
 from tests.core.harness.raft_world import RaftWorld
 
 

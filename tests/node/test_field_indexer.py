@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from replog.node import field_indexer
-from replog.node.field_indexer import (
+from replog.node.reading import field_indexer
+from replog.node.reading.field_indexer import (
     IDLE_AFTER_S,
     SLOWEST,
     WHILE_IDLE,
@@ -14,7 +14,7 @@ from replog.node.field_indexer import (
     Pace,
     Pacer,
 )
-from replog.node.reads import CommitWatcher
+from replog.node.reading.reads import CommitWatcher
 from tests.storage.logs import append_durably, index_files, new_log
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S

@@ -8,7 +8,7 @@ import pytest
 
 from replog.core.effects import AppendPending, InDoubtReason
 from replog.core.types import EntryId, ticks
-from replog.node.host_monitor import HostMonitor
+from replog.node.monitoring.host_monitor import HostMonitor
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
 
@@ -17,7 +17,7 @@ WRITE_OR_SYNC = pytest.mark.parametrize("call", ["write", "sync"])
 
 @pytest.fixture(autouse=True)
 def _short_timeouts(monkeypatch):
-    monkeypatch.setattr("replog.node.host_monitor.DISK_HANG_THRESHOLD_S", 0.2)
+    monkeypatch.setattr("replog.node.monitoring.host_monitor.DISK_HANG_THRESHOLD_S", 0.2)
     monkeypatch.setattr("replog.core.leader.append.pipeline.TIMEOUT_GRACE_PERIOD", ticks(0.2))
     monkeypatch.setattr("replog.node.node.STOP_TIMEOUT_S", 0.2)
 

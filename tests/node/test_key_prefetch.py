@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from replog.node.monitoring.status import Role
 from replog.node.pending_requests import AppendCommand
-from replog.node.status import Role
 from replog.storage.reading import idempotency_keys
 from tests.support.nodes import until
 

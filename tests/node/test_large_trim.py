@@ -9,9 +9,9 @@ import pytest
 
 from replog.core.effects import Trim
 from replog.core.errors import DamagedLogError, StorageError
-from replog.node import disk_jobs
-from replog.node.directory import open_directory
-from replog.node.status import Role
+from replog.node.disk import disk_jobs
+from replog.node.disk.directory import open_directory
+from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
 from tests.storage.logs import read
 from tests.support.old_log import OldLog

@@ -8,13 +8,13 @@ import pytest
 from replog.core.effects import AnswerRead, AppendPending, RefusalReason, Refused, Stored
 from replog.core.events import AppendRequested, AppendsRequested, ReadRequested, RequestAbandoned
 from replog.core.types import EntryId
+from replog.node.monitoring.status import NO_READ_REQUIREMENTS, ReadPoint
 from replog.node.pending_requests import (
     GROUPED_APPEND_ENTRIES_MAX,
     AppendCommand,
     NodeFailedError,
     PendingRequests,
 )
-from replog.node.status import NO_READ_REQUIREMENTS, ReadPoint
 from tests.support.waiting import DEADLINE_S
 
 

@@ -10,11 +10,11 @@ import pytest
 
 from replog.client.pagination import matches_topic
 from replog.http.routes.read.conditions import parse_conditions
-from replog.node import search as node_search
-from replog.node import topics as node_topics
-from replog.node.read_plan import ReadPlan, Selection
-from replog.node.reads import CommitWatcher
-from replog.node.topics import TopicReader
+from replog.node.reading import search as node_search
+from replog.node.reading import topics as node_topics
+from replog.node.reading.read_plan import ReadPlan, Selection
+from replog.node.reading.reads import CommitWatcher
+from replog.node.reading.topics import TopicReader
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.entry_metadata import MetadataFields
 from replog.storage.reading import field_index, field_table, metadata_reader

@@ -10,8 +10,8 @@ from random import Random
 import pytest
 
 from replog.core.types import EntryId
-from replog.node import reads
-from replog.node.reads import AsyncLogReader
+from replog.node.reading import reads
+from replog.node.reading.reads import AsyncLogReader
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import append_durably, open_log
 

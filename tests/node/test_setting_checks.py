@@ -3,7 +3,7 @@
 import pytest
 
 from replog.config import load_settings
-from replog.node.setting_checks import Circumstances, ineffective_settings
+from replog.node.startup.setting_checks import Circumstances, ineffective_settings
 
 ELECTED = {"is_master": True, "has_failover": True, "nodes": 3}
 FIXED = ELECTED | {"has_failover": False}

@@ -6,9 +6,8 @@ import pytest
 from msgspec import structs
 
 from replog.core.types import EntryId, Epoch, Tick
-from replog.node.pending_requests import CLOCK_JUMP_THRESHOLD_MS, TickClock
-from replog.node.status import Role, SecondaryHealth, VotingHealth
-from replog.node.timeline import (
+from replog.node.monitoring.status import Role, SecondaryHealth, VotingHealth
+from replog.node.monitoring.timeline import (
     EVENTS_MAX,
     HISTORY_SECONDS_MAX,
     LAG_THRESHOLD_S,
@@ -17,6 +16,7 @@ from replog.node.timeline import (
     LogGrowthHistory,
     Timeline,
 )
+from replog.node.pending_requests import CLOCK_JUMP_THRESHOLD_MS, TickClock
 from tests.http.fake_node import HEALTH, URLS
 
 MASTER, ONE, _ = URLS

@@ -9,9 +9,9 @@ import pytest
 
 from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
-from replog.node import topics as module
-from replog.node.directory import open_directory
+from replog.node.disk.directory import open_directory
 from replog.node.pending_requests import AppendCommand
+from replog.node.reading import topics as module
 from replog.storage.format.lines import encode_message
 from replog.storage.reading.topic_index import (
     INDEX_FILE_NAME,

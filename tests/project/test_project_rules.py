@@ -79,12 +79,12 @@ MAY_READ_WALL_CLOCK = {
     "replog.http.routes.administration.tokens": "the time from which a token's lifetime counts",
     "replog.credentials.tls": "reads no clock: it only compares the modification times of CA files",
     "replog.client.times": 'the time from which `since="7d"` counts back',
-    "replog.node.disk_worker": "the `time` in a batch's trailer, which never decreases even if "
-    "the clock does, and which replication does not depend on",
+    "replog.node.disk.disk_worker": "the `time` in a batch's trailer, which never decreases "
+    "even if the clock does, and which replication does not depend on",
     "replog.node.pending_requests": "converts ticks to the times shown in receipts",
     "replog.node.retention": "the age of entries for `keep_age`; nothing is deleted while "
     "the clock is suspect",
-    "replog.node.timeline": "the displayed times of events and statistics",
+    "replog.node.monitoring.timeline": "the displayed times of events and statistics",
     "replog.notary.notary": "compares the master's clock with its own, and only warns",
     "replog.notary.store": "the time of a signature",
     "replog.cli.backup_job": "when the consumer offsets were saved, and the last success",

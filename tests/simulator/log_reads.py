@@ -22,7 +22,7 @@ from replog.core.effects import (
 from replog.core.errors import StorageError
 from replog.core.events import LinkId, TopicLastIdFound
 from replog.core.types import EntryId
-from replog.node.read_jobs import ReadJobs, ReadOutput, ReverifyBatches
+from replog.node.disk.read_jobs import ReadJobs, ReadOutput, ReverifyBatches
 from replog.storage.log import Log
 from replog.storage.reading.lookup import batch_of
 from replog.transport.link import REMEMBERED_DISK_READS_MAX

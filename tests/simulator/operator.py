@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from replog.core.write_concern import majority
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
 from tests.simulator import backups
 from tests.simulator.clock import seconds
 

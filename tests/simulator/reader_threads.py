@@ -15,7 +15,7 @@ from msgspec import structs
 from replog.core.effects import AnswerFetch, CloseLink, Send, SendBatches
 from replog.core.errors import StorageError
 from replog.core.types import EntryId
-from replog.node.read_jobs import BatchesRead, ReadOutput
+from replog.node.disk.read_jobs import BatchesRead, ReadOutput
 from replog.storage.log import Log
 from tests.simulator.clock import seconds
 from tests.simulator.log_reads import LogReads, ReadEffect

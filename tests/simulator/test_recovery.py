@@ -16,7 +16,7 @@ from replog.core.events import TrimRequested
 from replog.core.leader.progress import LinkState
 from replog.core.raft import RaftRole
 from replog.core.state import LinkPhase
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
 from replog.storage.segment_index import INDEX_SPACING_BYTES
 from tests.simulator import backups
 from tests.simulator.actions import trim

@@ -25,8 +25,8 @@ from replog.core.events import (
     Written,
 )
 from replog.core.types import Head
-from replog.node.directory import DataDirectory
-from replog.node.disk_jobs import (
+from replog.node.disk.directory import DataDirectory
+from replog.node.disk.disk_jobs import (
     WRITE_RETRY_INTERVAL_S,
     DiskJob,
     DiskJobs,

@@ -26,7 +26,7 @@ from reliability.harnesses.corruption.sample_log import (
     sample_directory,
 )
 from replog.core.errors import StorageError
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
 from replog.storage.log import Log
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import DIRECTORY, QUARANTINE, SEGMENTS, Files, changed, disk_with

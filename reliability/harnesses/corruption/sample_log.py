@@ -12,8 +12,8 @@ from random import Random
 from typing import Final
 
 from replog.core.types import EntryId, Epoch, Head, NodeId
-from replog.node.directory import DataDirectory, open_directory
-from replog.node.status import Role
+from replog.node.disk.directory import DataDirectory, open_directory
+from replog.node.monitoring.status import Role
 from replog.storage.format.lines import encode_message
 from replog.storage.format.trailers import TrailerFields
 from replog.storage.log import Log

@@ -17,8 +17,8 @@ from tempfile import TemporaryDirectory
 from reliability.strace import suspend_self
 from replog.core.messages import Batches
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Epoch, Head, LogId, NodeId
-from replog.node.directory import DataDirectory, open_directory
-from replog.node.status import Role
+from replog.node.disk.directory import DataDirectory, open_directory
+from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.lines import encode_message
 from replog.storage.format.trailers import TrailerFields

@@ -15,8 +15,8 @@ from reliability.harnesses.syscalls.programs import SMALL_BYTES
 from reliability.strace import suspend_self
 from replog.__main__ import main as run_command_line
 from replog.node import node
-from replog.node.directory import open_directory
-from replog.node.disk_worker import DiskWorker
+from replog.node.disk.directory import open_directory
+from replog.node.disk.disk_worker import DiskWorker
 
 FIFO_VARIABLE = "PROVING_HOLDS"
 """The environment variable that names a FIFO and makes the node wait for strace.

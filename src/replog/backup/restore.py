@@ -18,7 +18,7 @@ from replog.backup.verification import IntactRange, VerifiedDirectory
 from replog.backup.view import entry_time
 from replog.core.errors import StorageError
 from replog.core.types import EntryId, Head, LogId
-from replog.node.restore_target import RestoreTarget
+from replog.node.startup.restore_target import RestoreTarget
 from replog.storage.files import DataFiles, FileRange, PosixFilesystem
 from replog.storage.format.lines import format_time, parse_time
 from replog.storage.log import Log

@@ -19,7 +19,7 @@ from replog.backup.view import entry_time
 from replog.core.errors import DamagedLogError, StorageError
 from replog.core.messages import Damage
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
-from replog.node.directory import LOCK_NAME
+from replog.node.disk.directory import LOCK_NAME
 from replog.storage.files import DataFiles, File, segment_name
 from replog.storage.format.batches import iter_batch_spans
 from replog.storage.node_state import MarksFile, StoredNodeState, load_node_state

@@ -16,7 +16,7 @@ from replog.cli.backup_location import is_bucket
 from replog.cli.directory_check import describe_damage, describe_missing_start, describe_range
 from replog.cli.output import ExitCode, ProgressLine, fail, format_count, print_note
 from replog.core.errors import OutOfSpaceError
-from replog.node.restore_target import RestoreTarget
+from replog.node.startup.restore_target import RestoreTarget
 from replog.storage.format.lines import format_time, parse_time
 
 

@@ -6,8 +6,8 @@ The refusals are retryable, so that clients try another node.
 from __future__ import annotations
 
 from replog.http.problems import HttpError, http_error
-from replog.node.completeness import IncompleteLog
 from replog.node.node import Node
+from replog.node.reading.completeness import IncompleteLog
 
 
 def incomplete_log_error(incomplete: IncompleteLog) -> HttpError:

@@ -19,8 +19,8 @@ from replog.backup.offsets import OffsetSnapshot, encode_offsets, load_offsets
 from replog.cli import directory_check
 from replog.core.errors import BucketError, StorageError
 from replog.core.types import EntryId, Epoch, LogId
-from replog.node.directory import load_state, lock_directory, open_directory
-from replog.node.status import Role
+from replog.node.disk.directory import load_state, lock_directory, open_directory
+from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFile, PosixFilesystem
 from replog.storage.format.batches import iter_batch_spans
 from replog.storage.format.lines import format_time

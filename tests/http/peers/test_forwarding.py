@@ -10,7 +10,7 @@ import pytest
 
 from replog.http.peers.forwarding import MASTER_CHECK_INTERVAL_S, ForwardedRequest, Forwarder
 from replog.http.peers.peer_client import NoResponseError
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import DEADLINE_S, wait_until
 

@@ -9,7 +9,7 @@ from replog.core.leader.held_responses import HeldResponses
 from replog.core.leader.leader import Leader
 from replog.core.leader.reads import LeaderReads
 from replog.core.raft import Raft
-from replog.node import bootstrap
+from replog.node.startup import bootstrap
 from tests.simulator.planted.bug import PlantedBug, edit
 
 NEEDS_VOTES = "a fixed master has no voters"

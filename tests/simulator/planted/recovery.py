@@ -15,9 +15,9 @@ from replog.core.leader.single_voter import adoption, reasons
 from replog.core.raft import Raft
 from replog.core.repair import LogRepair
 from replog.core.retention import Retention
-from replog.node.completeness import Completeness
-from replog.node.disk_jobs import DiskJobs
-from replog.node.read_jobs import ReadJobs
+from replog.node.disk.disk_jobs import DiskJobs
+from replog.node.disk.read_jobs import ReadJobs
+from replog.node.reading.completeness import Completeness
 from replog.storage import log, repair
 from replog.storage.files import DataFiles
 from replog.storage.log import Log

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.node.directory import open_directory
+from replog.node.disk.directory import open_directory
 
 SEGMENT_BYTES = 64 * 1024
 

@@ -29,8 +29,8 @@ from replog.http.auth import FORWARDED_HEADER
 from replog.http.peers.peer_client import NoConnectionError, NoResponseError, PeerClient
 from replog.http.problems import HttpError, http_error
 from replog.http.responses import CompleteResponse
+from replog.node.monitoring.status import ReadRequirements, Role
 from replog.node.node import Node
-from replog.node.status import ReadRequirements, Role
 
 FORWARDING_OPT_IN_HEADER: Final = Parameter(
     "Replog-Pass-On",

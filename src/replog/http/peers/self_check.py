@@ -24,15 +24,15 @@ from replog.credentials.tokens import Right, Rights, format_roles
 from replog.http.auth import Access
 from replog.http.peers.peer_client import NoResponseError, PeerClient
 from replog.http.peers.token_exchange import EXCHANGE_INTERVAL_S
+from replog.node.monitoring.status import Role
 from replog.node.node import Node
-from replog.node.setting_checks import (
+from replog.node.startup.setting_checks import (
     FAILOVER_NODES_MIN,
     Circumstances,
     SetupWarning,
     WarningKind,
     ineffective_settings,
 )
-from replog.node.status import Role
 
 log = logging.getLogger("replog.serve")
 

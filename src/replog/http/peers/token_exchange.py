@@ -21,9 +21,9 @@ from replog.core.write_concern import majority
 from replog.credentials.shared_tokens import SharedTokens, TokenRecord, file_records
 from replog.http.auth import CATCHING_UP_REASON, Access
 from replog.http.peers.peer_client import NoResponseError, PeerClient
+from replog.node.monitoring.roster import UNKNOWN_NODE_ID
+from replog.node.monitoring.status import NO_LOG_REASON, Role
 from replog.node.node import Node
-from replog.node.roster import UNKNOWN_NODE_ID
-from replog.node.status import NO_LOG_REASON, Role
 
 log = logging.getLogger("replog.http")
 

@@ -15,7 +15,7 @@ from replog.http.routes.administration.cluster import (
     merge_views,
     redact_view,
 )
-from replog.node.status import NodeEvent, Role
+from replog.node.monitoring.status import NodeEvent, Role
 from tests.http.fake_node import TIME
 from tests.http.schema_check import api_schemas, schema_violations
 from tests.support.quiet_server import QuietServer

@@ -11,7 +11,7 @@ import pytest
 
 from replog.core.membership import Member, Members
 from replog.core.types import LogId, NodeId
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
 from tests.http.server_pool import PooledServer
 
 JSON = {"Content-Type": "application/json"}

@@ -7,7 +7,7 @@ from http.client import HTTPConnection
 import pytest
 
 from replog.http.limits import Limits
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
 from tests.http.bad_appends import BAD_APPENDS
 from tests.http.raw import request_bytes
 from tests.http.server_pool import PooledServer

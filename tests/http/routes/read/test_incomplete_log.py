@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from replog.node.completeness import IncompleteLog
+from replog.node.reading.completeness import IncompleteLog
 from tests.http.server_pool import PooledServer
 
 

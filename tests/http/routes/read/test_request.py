@@ -17,7 +17,7 @@ from replog.http.routes.read.request import (
     parse_read,
     parse_read_headers,
 )
-from replog.node.status import NO_READ_REQUIREMENTS, ReadRequirements
+from replog.node.monitoring.status import NO_READ_REQUIREMENTS, ReadRequirements
 from replog.storage.reading.json_search import FieldCondition
 
 

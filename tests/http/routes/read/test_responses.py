@@ -7,7 +7,7 @@ import zlib
 import pytest
 
 from replog.core.types import EntryId
-from replog.node.status import ReadRequirements
+from replog.node.monitoring.status import ReadRequirements
 from replog.storage.format.lines import encode_message, entry_line
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until

@@ -8,7 +8,7 @@ import pytest
 
 from replog.http.limits import Limits
 from replog.http.routes.read import stream as follow
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
 from tests.http.entries import append, make_visible, store
 from tests.http.raw import request_bytes
 from tests.http.server_pool import PooledServer

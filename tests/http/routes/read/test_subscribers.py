@@ -19,7 +19,7 @@ from replog.http.routes.read.subscribers import (
     OpenStream,
     Subscribers,
 )
-from replog.node.read_plan import WHOLE_LOG, Selection
+from replog.node.reading.read_plan import WHOLE_LOG, Selection
 from replog.storage.format.lines import encode_message, entry_line
 from tests.http.fake_node import FakeNode
 from tests.support.nodes import until

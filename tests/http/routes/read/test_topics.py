@@ -14,7 +14,7 @@ from replog.http.problems import HttpError
 from replog.http.routes.append.request import parse_append
 from replog.http.routes.append.route import _authorize_append
 from replog.http.routes.read import stream as follow
-from replog.node import topics as node_topics
+from replog.node.reading import topics as node_topics
 from tests.http.entries import make_visible, next_entry
 from tests.support.subscribers import Event, Stream
 from tests.support.waiting import DEADLINE_S, wait_until

@@ -43,8 +43,8 @@ from replog.http.responses import LOGS_PATH_PREFIX, CompleteResponse, json_respo
 from replog.http.routes.append.options import KEY_PARAMETER, WRITE_CONCERN_PARAMETER
 from replog.http.routes.append.route import refusal_to_problem
 from replog.http.routing import AsgiHandler, Route
+from replog.node.monitoring.status import BatchOfEntry, Holder, Receipt, Role
 from replog.node.node import Node
-from replog.node.status import BatchOfEntry, Holder, Receipt, Role
 
 _ID_PARAMETER = integer_parameter("id", "The id of the entry.", minimum=1, location="path")
 _WAIT_PARAMETER = seconds_parameter(

@@ -15,7 +15,7 @@ from replog.http.routes.append.options import (
     TOPIC_PARAMETER,
     WRITE_CONCERN_SPELLINGS,
 )
-from replog.node.status import field_doc
+from replog.node.monitoring.status import field_doc
 
 _MESSAGE_FIELD_DOC = field_doc(
     "A string, or any other JSON, which is stored as its compact text. At most 1 MiB of UTF-8 by "

@@ -24,8 +24,8 @@ from replog.http.peers.forwarding import (
 )
 from replog.http.peers.peer_client import NoResponseError
 from replog.http.responses import LOGS_PATH_PREFIX
+from replog.node.monitoring.status import Role
 from replog.node.node import Node
-from replog.node.status import Role
 
 ACKS_WAIT_S_MAX: Final = 60.0
 """The longest wait of one query. An append without a timeout uses several."""

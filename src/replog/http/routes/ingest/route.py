@@ -64,7 +64,7 @@ from replog.http.routes.ingest.otlp_responses import (
 )
 from replog.http.routes.ingest.refusals import RefusalCounter
 from replog.http.routing import AsgiHandler, Route
-from replog.node.status import Role, field_doc
+from replog.node.monitoring.status import Role, field_doc
 
 log = logging.getLogger("replog.http")
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from replog.core.errors import BucketError, ConfigurationError, OutOfSpaceError, StorageError
-from replog.node.directory import (
+from replog.node.disk.directory import (
     LOCK_NAME,
     SEGMENTS_NAME,
     STATE_NAME,

@@ -51,7 +51,7 @@ from replog.core.events import (
     Written,
 )
 from replog.core.types import NO_ENTRY, EntryId, Head, LogId, MissingTail
-from replog.node.directory import DataDirectory
+from replog.node.disk.directory import DataDirectory
 from replog.storage.files import is_disk_full
 from replog.storage.format.batches import BadBatch, ChainDivergedError
 from replog.storage.format.lines import SizeLimitError

@@ -12,7 +12,7 @@ from time import monotonic, sleep
 from typing import Final
 
 from replog.core.errors import OutOfSpaceError, StorageError
-from replog.node.reads import CommitWatcher
+from replog.node.reading.reads import CommitWatcher
 from replog.storage.reading.field_index import FieldIndex, FieldIndexProgress
 
 _log = logging.getLogger("replog.node")

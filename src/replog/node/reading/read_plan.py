@@ -11,9 +11,9 @@ from typing import Final, Protocol
 
 from replog.core.errors import DamagedLogError
 from replog.core.types import NO_ENTRY, EntryId
-from replog.node.reads import AsyncLogReader
-from replog.node.search import LastMatches, Search
-from replog.node.topics import PAGE_ENTRIES, TopicIds, TopicReader
+from replog.node.reading.reads import AsyncLogReader
+from replog.node.reading.search import LastMatches, Search
+from replog.node.reading.topics import PAGE_ENTRIES, TopicIds, TopicReader
 from replog.storage.format.entry_metadata import TOPIC_FIELD_ONLY, MetadataFields
 from replog.storage.reading.search import SearchFilter
 from replog.storage.reading.topic_index import MATCH_ALL_FILTER

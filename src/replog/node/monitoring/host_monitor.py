@@ -9,7 +9,7 @@ import resource
 from collections.abc import Callable
 from typing import Final
 
-from replog.node.status import DISK_HANGS, OUT_OF_FILES, HostProblem
+from replog.node.monitoring.status import DISK_HANGS, OUT_OF_FILES, HostProblem
 
 _log = logging.getLogger("replog.node")
 

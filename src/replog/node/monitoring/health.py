@@ -19,8 +19,8 @@ from replog.core.raft import Raft
 from replog.core.repair import describe_damage
 from replog.core.types import TICK_S, EntryId, NodeId, Tick, node_id_from_owner
 from replog.core.write_concern import majority
-from replog.node.roster import list_members, reported_master_url
-from replog.node.status import (
+from replog.node.monitoring.roster import list_members, reported_master_url
+from replog.node.monitoring.status import (
     DAMAGED,
     DISK_FULL_REASON,
     LOST_ENTRIES_REASON,

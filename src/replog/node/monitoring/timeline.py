@@ -14,7 +14,7 @@ from itertools import accumulate
 from typing import Final, TypeVar
 
 from replog.core.types import NO_EPOCH, EntryId
-from replog.node.status import Health, MetricsSample, NodeEvent, Percentiles, Role
+from replog.node.monitoring.status import Health, MetricsSample, NodeEvent, Percentiles, Role
 from replog.storage.format.lines import format_time
 
 HISTORY_SECONDS_MAX: Final = 180

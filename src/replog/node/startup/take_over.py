@@ -13,9 +13,9 @@ from typing import Final
 from replog.core.errors import ConfigurationError
 from replog.core.membership import Member
 from replog.core.repair import CORRUPTION_ADVICE, describe_damage
-from replog.node.directory import DataDirectory
-from replog.node.restore_from_peers import Donor, connect_to_donor
-from replog.node.setting_checks import spent_flag_warnings
+from replog.node.disk.directory import DataDirectory
+from replog.node.startup.restore_from_peers import Donor, connect_to_donor
+from replog.node.startup.setting_checks import spent_flag_warnings
 from replog.transport.connection import ConnectionLostError
 
 _log = logging.getLogger("replog.node")

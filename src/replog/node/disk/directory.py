@@ -16,7 +16,7 @@ from replog.core.effects import StoreEpoch, StoreTailLoss
 from replog.core.errors import ConfigurationError, OutOfSpaceError, StorageError
 from replog.core.membership import Members
 from replog.core.types import NO_ENTRY, EntryId, Epoch, LogId, NodeId, Position, node_id_from_owner
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
 from replog.storage.files import DataFiles, File, Filesystem, to_storage_error
 from replog.storage.log import SEGMENT_BYTES_MAX, Log
 from replog.storage.missing_tail import MissingTailFile

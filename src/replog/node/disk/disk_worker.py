@@ -24,8 +24,8 @@ from replog.core.effects import Persist
 from replog.core.errors import ReplogError
 from replog.core.events import Event
 from replog.core.leader.append.batcher import ENTRY_OVERHEAD_BYTES, encoded_size
-from replog.node.directory import DataDirectory
-from replog.node.disk_jobs import WRITE_RETRY_INTERVAL_S, DiskJob, DiskJobs, DiskStep, SyncLog
+from replog.node.disk.directory import DataDirectory
+from replog.node.disk.disk_jobs import WRITE_RETRY_INTERVAL_S, DiskJob, DiskJobs, DiskStep, SyncLog
 
 _log = logging.getLogger("replog.node")
 

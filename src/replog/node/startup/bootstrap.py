@@ -20,7 +20,7 @@ from replog.core.timeouts import derive_timeouts
 from replog.core.types import NO_ENTRY, EntryId, Incarnation, LogId, Tick, ticks
 from replog.core.write_concern import WriteConcern
 from replog.credentials.files import SHARED_TOKENS
-from replog.node.directory import DataDirectory
+from replog.node.disk.directory import DataDirectory
 from replog.storage.log import Log
 
 _log = logging.getLogger("replog.node")

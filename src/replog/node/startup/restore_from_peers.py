@@ -26,10 +26,10 @@ from replog.core.messages import (
     Refusal,
 )
 from replog.core.types import EntryId, Head, LogId, Position
-from replog.node.directory import new_node_id
+from replog.node.disk.directory import new_node_id
 from replog.node.links import BatchVerifier
-from replog.node.restore_target import open_restore_target
-from replog.node.status import Role
+from replog.node.monitoring.status import Role
+from replog.node.startup.restore_target import open_restore_target
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.batches import BadBatch
 from replog.storage.format.lines import NUMBER_MAX

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from replog.core.raft import Raft
 from replog.core.repair import CORRUPTION_ADVICE, describe_damage
 from replog.core.types import NO_ENTRY, EntryId, MissingTail
-from replog.node.status import LOST_ENTRIES_REASON, NO_LOG_REASON
+from replog.node.monitoring.status import LOST_ENTRIES_REASON, NO_LOG_REASON
 
 
 @dataclass(frozen=True, slots=True)

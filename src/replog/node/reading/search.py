@@ -17,7 +17,7 @@ from time import monotonic
 from typing import Final
 
 from replog.core.types import NO_ENTRY, EntryId
-from replog.node.topics import TopicIds, TopicReader
+from replog.node.reading.topics import TopicIds, TopicReader
 from replog.storage.format.entry_metadata import TOPIC_FIELD_ONLY, MetadataFields, topic_field
 from replog.storage.reading.field_index import Candidates
 from replog.storage.reading.field_table import search_terms

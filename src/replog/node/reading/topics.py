@@ -19,7 +19,7 @@ from replog.core.errors import EntriesTrimmedError, ReplogError
 from replog.core.events import TopicLastIdFound
 from replog.core.topics import Topics as BatchTopics
 from replog.core.types import EntryId
-from replog.node.reads import CommitWatcher, ReadInterruptedError
+from replog.node.reading.reads import CommitWatcher, ReadInterruptedError
 from replog.storage.format.entry_metadata import MetadataFields
 from replog.storage.log import Log
 from replog.storage.reading.field_index import Candidates

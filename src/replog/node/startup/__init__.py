@@ -1,0 +1,8 @@
+"""What happens before a node's core runs.
+
+bootstrap           builds the core from the settings and the data directory
+setting_checks      finds the settings that have no effect
+take_over           checks a forced promotion
+restore_from_peers  rebuilds a data directory from other nodes
+restore_target      marks the directory of a restore until that has finished
+"""
