@@ -129,7 +129,8 @@ async def _jetstream_ordered_consumer(client, count):
             has_all.set()
 
     await client.jetstream().subscribe("log", stream="log", cb=receive, ordered_consumer=True)
-    await asyncio.wait_for(has_all.wait(), _TIMEOUT_S)
+    async with asyncio.timeout(_TIMEOUT_S):
+        await has_all.wait()
     return found[:count]
 
 

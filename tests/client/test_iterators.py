@@ -77,7 +77,8 @@ async def test_async_iterator_progresses_although_every_request_outlasts_a_timeo
         async with asyncio.timeout(DEADLINE_S):
             while len(received) < 4:
                 try:
-                    received.append(await asyncio.wait_for(anext(items), 0.001))
+                    item = await asyncio.wait_for(anext(items), 0.001)  # noqa: TID251 - documented
+                    received.append(item)
                 except TimeoutError:
                     has_timed_out.set()
     assert [getattr(item, "id", None) or item.last_id for item in received] == [1, 2, 3, 4]

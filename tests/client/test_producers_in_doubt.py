@@ -50,7 +50,8 @@ def test_a_close_that_is_cancelled_loses_nothing_and_can_be_called_again():
             producer = AsyncProducer(client, batch_entries=2, linger=60)
             tickets = [await producer.append(text) for text in TEXTS]
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(producer.close(), 0.01)
+                async with asyncio.timeout(0.01):
+                    await producer.close()
             slow.may_answer.set()
             await producer.close()
             assert [(await ticket).id for ticket in tickets] == [1, 2, 3]

@@ -190,6 +190,8 @@ async def test_restore_finishes_while_the_master_accepts_appends(nodes, tmp_path
     appending = asyncio.create_task(keep_appending())
     head = await restore(nodes.url("s1"), str(tmp_path / "restored"), force=True)
     appending.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await appending
     assert head.last_id >= 3
 
 

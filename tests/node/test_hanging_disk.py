@@ -11,6 +11,7 @@ from replog.core.types import EntryId, ticks
 from replog.node.monitoring.host_monitor import HostMonitor
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
+from tests.support.waiting import within_deadline
 
 WRITE_OR_SYNC = pytest.mark.parametrize("call", ["write", "sync"])
 
@@ -93,8 +94,8 @@ async def test_node_with_a_hung_disk_stops_and_answers_waiting_appends(nodes):
         in_doubt = AppendPending(
             EntryId(2), EntryId(2), 1, (), in_doubt_reason=InDoubtReason.DISK_HANGS
         )
-        assert await asyncio.wait_for(waiting, 5) == in_doubt
-        await asyncio.wait_for(nodes.stop("master"), 5)
+        assert await within_deadline(waiting) == in_doubt
+        await within_deadline(nodes.stop("master"))
     finally:
         disk.hangs_at = ""
     await until(lambda: not has_writer(), "the directory is released once the disk responds")

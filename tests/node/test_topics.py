@@ -20,7 +20,7 @@ from replog.storage.reading.topic_index import (
     TopicsNotReadyError,
 )
 from tests.support.nodes import until
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, within_deadline
 
 
 async def append(node, topic, *, expect=None, timeout_s=None):
@@ -33,7 +33,7 @@ async def append(node, topic, *, expect=None, timeout_s=None):
         ),
         timeout_s=timeout_s,
     )
-    return await asyncio.wait_for(outcome, DEADLINE_S)
+    return await within_deadline(outcome)
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ async def test_hung_index_does_not_block_requests_that_do_not_need_it(nodes, han
         assert not any(read.done() for read in reads)
     finally:
         resume.set()
-    refused = await asyncio.wait_for(asyncio.gather(*reads[1:]), DEADLINE_S)
+    refused = await within_deadline(asyncio.gather(*reads[1:]))
     assert {one.last_id for one in refused} == {2}
     assert (await reads[0])[0].topic == "a"
 
@@ -82,7 +82,7 @@ async def test_node_stops_while_its_topic_index_hangs(nodes, hang):
     try:
         waiting = asyncio.ensure_future(append(master, "a", expect=0))
         await asyncio.sleep(0)
-        await asyncio.wait_for(nodes.stop("master"), DEADLINE_S)
+        await within_deadline(nodes.stop("master"))
         refused = await waiting
         assert isinstance(refused, Refused)
         assert refused.reason is RefusalReason.STOPPING

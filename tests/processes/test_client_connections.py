@@ -26,7 +26,7 @@ from tests.project.source import ROOT
 from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, ProcessCluster, call, clean_environment, responds
 from tests.support.patched import patch
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import DEADLINE_S, wait_until, within_deadline
 
 
 @pytest.fixture(scope="module")
@@ -260,7 +260,7 @@ async def test_paused_follow_from_id_1_does_not_skip_a_trimmed_match(tmp_path, m
             await asyncio.to_thread(trim_after_a_poll, cluster, range(10))
             await polls[0]()
             with pytest.raises(TrimmedError):
-                await asyncio.wait_for(anext(entries), DEADLINE_S)
+                await within_deadline(anext(entries))
 
 
 def test_dropped_iterator_releases_its_stream_at_once(cluster):
@@ -321,7 +321,7 @@ async def test_async_client_can_be_closed_from_another_thread(cluster):
     await client.get(1)
     await asyncio.to_thread(asyncio.run, client.close())
     with pytest.raises(ClosedError):
-        await asyncio.wait_for(waiting, DEADLINE_S)
+        await within_deadline(waiting)
     await wait_until_closed(before)
 
 

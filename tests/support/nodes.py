@@ -22,7 +22,7 @@ from replog.storage.files import Filesystem
 from replog.storage.format.lines import encode_message
 from replog.testing import free_ports
 from tests.support.link_server import accept_links, close_server
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, within_deadline
 
 
 async def until(
@@ -66,7 +66,7 @@ class RunningNode:
         return await self.node.append(AppendCommand(messages, concern=w), timeout_s=timeout_s)
 
     async def stored(self, *texts: str, w: WriteConcern | None = None) -> Stored:
-        outcome = await asyncio.wait_for(self.append(*texts, w=w), DEADLINE_S)
+        outcome = await within_deadline(self.append(*texts, w=w))
         assert isinstance(outcome, Stored), outcome
         return outcome
 
@@ -74,7 +74,7 @@ class RunningNode:
         """Store an entry on only `nodes` nodes, and return the outcome of an immediate retry."""
         message, keys = (encode_message(text),), (text,)
         first = self.node.append(AppendCommand(message, concern=nodes, keys=keys))
-        assert isinstance(await asyncio.wait_for(first, DEADLINE_S), Stored)
+        assert isinstance(await within_deadline(first), Stored)
         outcome = await self.node.append(
             AppendCommand(message, concern="all", keys=keys), timeout_s=0
         )
@@ -83,7 +83,7 @@ class RunningNode:
 
     async def read(self) -> bytes:
         """Return the lines of all entries that are currently visible to readers."""
-        point = await asyncio.wait_for(self.node.read_point(), DEADLINE_S)
+        point = await within_deadline(self.node.read_point())
         chunks = [chunk async for chunk in self.node.reader.read(EntryId(1), point.committed_id)]
         return b"".join(chunks)
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -50,3 +51,9 @@ def wait_until(
         if poll_interval_s is None:
             pause_s = min(1.2 * pause_s, LAST_PAUSE_S)
     return result
+
+
+async def within_deadline(awaitable: Awaitable[T]) -> T:
+    """Return the result of `awaitable`, or raise TimeoutError after `DEADLINE_S`."""
+    async with asyncio.timeout(DEADLINE_S):
+        return await awaitable

@@ -12,7 +12,7 @@ from replog.http.peers.forwarding import MASTER_CHECK_INTERVAL_S, ForwardedReque
 from replog.http.peers.peer_client import NoResponseError
 from replog.node.monitoring.status import Role
 from tests.http.server_pool import PooledServer
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import wait_until, within_deadline
 
 JSON = {"Content-Type": "application/json"}
 FORWARD = {**JSON, "Replog-Pass-On": "1"}
@@ -120,7 +120,7 @@ def test_request_that_expires_during_the_check_for_a_new_master_does_not_end_the
         node.master_url = "new"
         time.sleep(2 * MASTER_CHECK_INTERVAL_S)  # noqa: ASYNC251 - both timers are then due at once
         with pytest.raises(NoResponseError, match="the master changed"):
-            await asyncio.wait_for(sending, DEADLINE_S)
+            await within_deadline(sending)
 
     async def run():
         asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))

@@ -18,7 +18,7 @@ from tests.http.fake_node import FakeNode
 from tests.http.raw import request_bytes
 from tests.support.prerequisites import NAMESPACES
 from tests.support.skips import require
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import wait_until, within_deadline
 
 
 def test_port_0_binds_a_free_port_and_queues_early_clients():
@@ -105,7 +105,7 @@ def test_the_replication_path_hands_the_connection_to_the_node(secondary):
         await link.close("enough")
 
     frame = b"o" + bytes(1 << 21)
-    asyncio.run(asyncio.wait_for(echo(), DEADLINE_S))
+    asyncio.run(within_deadline(echo()))
     wait_until(lambda: secondary.node.links == 0, "the node notices that the connection closed")
 
 
