@@ -1,9 +1,11 @@
 """Mutation testing of the consensus code. docs/internals/testing.md has the method and the score.
 
-mutants           lists the small changes of a function, and applies one to the running process
-__main__          runs the tests of `make test` against each mutant
-equivalent.toml   the mutants that cannot change the behaviour, each with its reason
+mutants      lists the small changes of a function, and applies one to the running process
+probes       finds the mutants that a test reaches, so that no other test has to run against them
+runner       runs the tests of `make test` against each mutant, and stores the results
+plan         reads `core.toml` and `node.toml`: the scope, the tests, and the accepted survivors
+__main__     the command
 
-mutmut skips properties, in which many of the rules are. cosmic-ray starts a new interpreter for
-each mutant, and never removes a statement or one operand of a condition.
+No library does this job. mutmut skips properties, in which many of the rules are. cosmic-ray starts
+pytest again for each mutant, and cannot select the tests that reach it.
 """

@@ -13,12 +13,8 @@ from functools import reduce
 from types import CodeType
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
-Trigger = tuple[ast.AST, bool | str | None]
-AT_BOUND = "both sides are equal"
 
 OTHER_BOUND = {ast.Lt: ast.LtE, ast.LtE: ast.Lt, ast.Gt: ast.GtE, ast.GtE: ast.Gt}
-LOGGING = ("LogMessage(", "_log.", "_log_", "log_refusal(")
-"""Statements that contain these only write to the node's own log, and are left alone."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,100 +22,128 @@ class Mutant:
     """A function in which `original` is replaced.
 
     Attributes:
-        name: Identifies it for as long as the changed expression stays the same.
-        trigger: A node of the function, and the outcome of it without which the change has no
-            effect. None stands for any outcome.
+        name: The function and the change. Edits of other code do not affect it.
+        function_name: The name within the module, such as `Raft.step`.
+        is_condition: Only the truth value of `original` is used.
     """
 
     name: str
     module: str
-    path: tuple[str, ...]
+    function_name: str
     function: Function
     original: ast.AST
     replacement: ast.AST
-    trigger: Trigger
+    is_condition: bool
     has_safety_comment: bool
 
     def apply(self) -> None:
         """Change the function in this process, which cannot apply another mutant afterwards."""
-        _rewrite(self, lambda node: self.replacement if node is self.original else node)
+        self.rewrite_function(lambda node: self.replacement if node is self.original else node)
 
+    def rewrite_function(self, change: Callable[[ast.AST], ast.AST]) -> None:
+        """Pass each node of the function through `change`, children first, and load the result."""
 
-def install_probes(mutants: list[Mutant]) -> set[Trigger]:
-    """Make the functions of `mutants` add the triggers that they meet to the returned set."""
-    met: set[Trigger] = set()
-    by_function = {mutant.function: mutant for mutant in mutants}
-    nodes = {id(mutant.trigger[0]): mutant.trigger[0] for mutant in mutants}
+        class Rewriter(ast.NodeTransformer):
+            def visit(self, node: ast.AST) -> ast.AST:
+                return change(self.generic_visit(node))
 
-    def probe(key: int, value: object, *bounds: object) -> object:
-        node = nodes[key]
-        met.update(((node, None), (node, bool(value))))
-        if any(bounds):
-            met.add((node, AT_BOUND))
-        return value
-
-    def wrap(node: ast.AST) -> ast.AST:
-        if id(node) not in nodes:
-            return node
-        call = ast.Call(ast.Name("_probe", ast.Load()), [ast.Constant(id(node)), node], [])
-        if isinstance(node, ast.stmt):
-            call.args[1] = ast.Constant(1)
-            return ast.If(call, [node], [])
-        if _has_bound(node):
-            call.args.append(ast.Compare(node.left, [ast.Eq()], node.comparators))
-        return call
-
-    for mutant in by_function.values():
-        vars(importlib.import_module(mutant.module))["_probe"] = probe
-        _rewrite(mutant, wrap)
-    return met
-
-
-def _rewrite(mutant: Mutant, change: Callable[[ast.AST], ast.AST]) -> None:
-    class Rewriter(ast.NodeTransformer):
-        def visit(self, node: ast.AST) -> ast.AST:
-            return change(self.generic_visit(node))
-
-    module = importlib.import_module(mutant.module)
-    tree = ast.fix_missing_locations(ast.Module([Rewriter().visit(mutant.function)], []))
-    code = compile(tree, module.__file__, "exec", __future__.annotations.compiler_flag)
-    found = reduce(inspect.getattr_static, mutant.path, module)
-    function = found.fget if isinstance(found, property) else found
-    [function.__code__] = [one for one in code.co_consts if isinstance(one, CodeType)]
+        module = importlib.import_module(self.module)
+        tree = ast.fix_missing_locations(ast.Module([Rewriter().visit(self.function)], []))
+        code = compile(tree, module.__file__, "exec", __future__.annotations.compiler_flag)
+        found = reduce(inspect.getattr_static, self.function_name.split("."), module)
+        function = inspect.unwrap(found.fget if isinstance(found, property) else found)
+        [function.__code__] = [
+            one
+            for one in code.co_consts
+            if isinstance(one, CodeType) and one.co_name == self.function.name
+        ]
 
 
 def mutants_of(module: str) -> Iterator[Mutant]:
     source = inspect.getsource(importlib.import_module(module))
-    lines, seen = source.splitlines(), Counter[str]()
-    for path, function in _functions(ast.parse(source)):
+    lines = source.splitlines()
+    for function_name, function in _functions(ast.parse(source)):
         is_safety = any("Safety:" in one for one in lines[function.lineno : function.end_lineno])
-        nodes = list(ast.walk(function))
-        skipped = {part for node in nodes if _is_inert(node) for part in ast.walk(node)}
-        conditions = {one for node in nodes for one in _conditions(node)}
-        for node in (node for node in nodes if node not in skipped):
-            for new, trigger in _replacements(node, is_condition=node in conditions):
-                name = f"{'.'.join(path)}: {ast.unparse(node)} -> {ast.unparse(new)}"
-                seen[name] += 1
-                name += f" ({seen[name]})" if seen[name] > 1 else ""
-                yield Mutant(name, module, path, function, node, new, trigger, is_safety)
+        conditions = {one for node in ast.walk(function) for one in _conditions(node)}
+        changes = [
+            (node, replacement, description, branch)
+            for statement in function.body
+            for node, branch in _walk(statement, "")
+            for replacement, description in _replacements(node, is_condition=node in conditions)
+        ]
+        uses, names = Counter(description for _, _, description, _ in changes), Counter[str]()
+        for node, replacement, description, branch in changes:
+            name = f"{function_name}: {description}"
+            if uses[description] > 1 and branch:
+                name += f" [{branch}]"
+            names[name] += 1
+            if names[name] > 1:
+                name += f" ({names[name]})"
+            is_condition = node in conditions
+            yield Mutant(
+                name, module, function_name, function, node, replacement, is_condition, is_safety
+            )
 
 
-def _functions(parent: ast.Module | ast.ClassDef, *path: str) -> Iterator[tuple[tuple, Function]]:
+def _functions(
+    parent: ast.Module | ast.ClassDef, prefix: str = ""
+) -> Iterator[tuple[str, Function]]:
+    """Yield the functions, methods and property getters, with their names."""
     for node in parent.body:
         if isinstance(node, ast.ClassDef):
-            yield from _functions(node, *path, node.name)
+            yield from _functions(node, f"{prefix}{node.name}.")
         elif isinstance(node, Function) and not any(
             isinstance(decorator, ast.Attribute) for decorator in node.decorator_list
         ):
-            yield (*path, node.name), node
+            yield prefix + node.name, node
 
 
-def _is_inert(node: ast.AST) -> bool:
-    """Whether a node is an assertion, a type or a text, or only logs."""
-    if isinstance(node, ast.If):
-        return not node.orelse and _is_inert(node.body[-1])
-    is_logging = isinstance(node, ast.Expr) and any(map(ast.unparse(node).__contains__, LOGGING))
-    return is_logging or isinstance(node, ast.Assert | ast.arguments | ast.JoinedStr)
+def _walk(node: ast.AST, branch: str) -> Iterator[tuple[ast.AST, str]]:
+    """Yield the nodes that may be mutated, each with the innermost `case` or `if` around it."""
+    if _is_excluded(node):
+        return
+    yield node, branch
+    for child in ast.iter_child_nodes(node):
+        if isinstance(node, ast.match_case):
+            yield from _walk(child, f"case {ast.unparse(node.pattern)}")
+        elif isinstance(node, ast.If) and child in node.body:
+            yield from _walk(child, f"if {ast.unparse(node.test)}")
+        else:
+            yield from _walk(child, branch)
+
+
+def _is_excluded(node: ast.AST) -> bool:
+    """Whether a node is an assertion, a signature or a text, or only logs."""
+    match node:
+        case ast.If(body=[*assignments, last], orelse=[]):
+            return _is_logging(last) and all(map(_is_local_assignment, assignments))
+        case ast.IfExp(body=ast.JoinedStr()) | ast.IfExp(orelse=ast.JoinedStr()):
+            return True
+    return _is_logging(node) or isinstance(node, ast.Assert | ast.arguments | ast.JoinedStr)
+
+
+def _is_logging(node: ast.AST) -> bool:
+    match node:
+        case ast.Expr(ast.Call(args=[ast.Call(ast.Name("LogMessage"))])):
+            return True
+        case ast.Expr(ast.Call(ast.Attribute(ast.Name("_log")))):
+            return True
+        case ast.Expr(ast.Call(ast.Attribute(attr=name) | ast.Name(name))):
+            return name.startswith(("_log_", "log_"))
+    return False
+
+
+def _is_local_assignment(node: ast.AST) -> bool:
+    match node:
+        case ast.Assign(targets):
+            return not any(
+                isinstance(part, ast.Attribute | ast.Subscript)
+                for target in targets
+                for part in ast.walk(target)
+            )
+        case ast.AnnAssign(ast.Name()):
+            return True
+    return False
 
 
 def _conditions(node: ast.AST) -> list[ast.expr]:
@@ -131,27 +155,25 @@ def _conditions(node: ast.AST) -> list[ast.expr]:
     return []
 
 
-def _has_bound(node: ast.AST) -> bool:
-    return isinstance(node, ast.Compare) and len(node.ops) == 1 and type(*node.ops) in OTHER_BOUND
-
-
-def _replacements(node: ast.AST, *, is_condition: bool) -> Iterator[tuple[ast.AST, Trigger]]:
+def _replacements(node: ast.AST, *, is_condition: bool) -> Iterator[tuple[ast.AST, str]]:
+    """Yield what may replace a node, with a description of the change."""
+    replacements: list[ast.AST] = []
     if is_condition and not isinstance(node, ast.BoolOp):
-        yield from ((ast.Constant(value), (node, not value)) for value in (True, False))
+        replacements += ast.Constant(value=True), ast.Constant(value=False)
     match node:
         case ast.BoolOp(operator, values):
             for dropped in values:
                 rest = [value for value in values if value is not dropped]
-                is_or = isinstance(operator, ast.Or)
-                trigger = dropped, None if is_or and dropped is values[-1] else is_or
-                yield ast.BoolOp(operator, rest) if len(rest) > 1 else rest[0], trigger
-        case ast.Compare(left, [operator], right) if _has_bound(node):
-            yield ast.Compare(left, [OTHER_BOUND[type(operator)]()], right), (node, AT_BOUND)
+                replacement = ast.BoolOp(operator, rest) if len(rest) > 1 else rest[0]
+                yield replacement, f"drop {ast.unparse(dropped)}"
+        case ast.Compare(left, [operator], right) if type(operator) in OTHER_BOUND:
+            replacements.append(ast.Compare(left, [OTHER_BOUND[type(operator)]()], right))
         case ast.BinOp(left, ast.Add() | ast.Sub(), ast.Constant(1)):
-            yield left, (node, None)
+            replacements.append(left)
         case ast.Call(ast.Name("min" | "max"), [_, _, *_] as arguments):
-            yield from ((one, (node, None)) for one in arguments if type(one) is not ast.Starred)
-        case ast.Expr(ast.Call()) | ast.AugAssign() | ast.Delete():
-            yield ast.Pass(), (node, None)
-        case ast.Assign(targets) if "." in ast.unparse(targets[0]):
-            yield ast.Pass(), (node, None)
+            replacements += (one for one in arguments if not isinstance(one, ast.Starred))
+        case ast.Expr(ast.Call() | ast.Await()) | ast.AugAssign() | ast.Delete() | ast.Assign():
+            if not _is_local_assignment(node):
+                yield ast.Pass(), f"remove {ast.unparse(node)}"
+    for replacement in replacements:
+        yield replacement, f"{ast.unparse(node)} -> {ast.unparse(replacement)}"
