@@ -1,10 +1,12 @@
-"""Checks that a minority which is down, slow or stale keeps no majority from serving (P9).
+"""Checks that a majority serves promptly while a minority is down, slow or stale (P9).
 
 PURE.
 """
 
 from __future__ import annotations
 
+import json
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
@@ -28,11 +30,11 @@ ELECTION_TIME_MAX = seconds(3.0)
 """How long an election may take once the master is known to be lost, including a split vote."""
 RECOVERY_TIME_MAX = seconds(30.0)
 RETRY_INTERVAL = seconds(0.1)
-MINORITY_FAULTS = ("kill", "suspend", "hang disk", "fill disk", "deafen", "isolate")
+MINORITY_FAULTS = ("kill", "suspend", "hang disk", "fill disk", "partition one way", "isolate")
 
 
 def check_majority_recovers(world: World) -> None:
-    """Stop the faults, but keep the largest minority down that the disks can do without."""
+    """Stop the faults, but keep as many nodes down as the remaining disks allow."""
     down: list[SimNode] = []
     for node in world.random.sample(world.nodes, len(world.nodes)):
         if _has_majority_without(world, [*down, node]):
@@ -46,11 +48,19 @@ def check_majority_recovers(world: World) -> None:
 
 
 def _has_majority_without(world: World, down: list[SimNode]) -> bool:
-    """Whether the other nodes have whole logs, and are a majority whichever membership prevails."""
-    if world.membership.committed is None or any(n.disk_changed_at >= 0 for n in world.nodes):
+    """Whether the other nodes with intact logs are a majority, whichever membership prevails."""
+    if world.membership.committed is None or world.membership.is_moving:
         return False
-    up = {node.node_id for node in world.membership.nodes if node not in down}
+    up = {n.node_id for n in world.membership.nodes if n not in down and _is_intact(world, n)}
     return all(2 * len(up & voters) > len(voters) for voters in world.membership.possible_voters)
+
+
+def _is_intact(world: World, node: SimNode) -> bool:
+    """Whether a disk has repaired all that it has lost, and no longer records a lost tail."""
+    if world.faults.has_unrepaired_loss() and any(one.node is node for one in world.faults.losses):
+        return False
+    state = dict(node.disk.durable_files("/data")).get("node.json")
+    return state is not None and not json.loads(state.durable)["is_loss_unsettled"]
 
 
 def check_availability(world: World) -> None:
@@ -65,14 +75,39 @@ def check_availability(world: World) -> None:
             node.reader.hangs_until = 0
     world.is_operator_watching = False
     world.run_for(seconds(2.5))  # The longest pause between two dials is 2 s.
-    voters = [world.membership.node_of(one) for one in sorted(world.membership.committed.voters)]
-    followers = [node for node in voters if node is not world.master]
+    _check_prompt_responses(world, world.membership.voters)
+    followers = [node for node in world.membership.voters if node is not world.master]
     minority = world.random.sample(followers, len(followers) // 2)
     if not minority:
         return
-    if world.profile.is_about_elections:
+    if world.profile.is_election_history:
         world.random.choice((_check_disturbed_minority, _check_operations))(world, minority)
     _check_failover(world, minority)
+
+
+def _check_prompt_responses(world: World, nodes: list[SimNode]) -> None:
+    """Check that no request waits for a timer, which would hide a message that was never sent."""
+    clients, checker = world.clients, world.checker
+
+    def require_soon(condition: Callable[[], object], problem: str) -> None:
+        _require(world, world.clock.wait_for(condition, within=COMMIT_TIME_MAX), problem)
+
+    _require_append(world, COMMIT_TIME_MAX, "in a healthy cluster")
+    records = [checker.nodes[node.name] for node in nodes]
+    require_soon(
+        lambda: all(one.visible_id == checker.committed_id for one in records),
+        "a commit is not visible on every node",
+    )
+    # The second read of each node arrives while the first one is being confirmed.
+    reads = [clients.read(node, is_linearizable=True, timeout=100) for node in nodes * 2]
+    require_soon(
+        lambda: all(read.answer and read.answer.is_fresh_enough for read in reads),
+        "a linearizable read is delayed",
+    )
+    refused = clients.append(concern="majority", expect=0)
+    require_soon(lambda: refused.outcome, "the refusal of a failed condition is delayed")
+    request = world.leases.acquire()
+    require_soon(lambda: world.leases.is_answered(request), "a consumer command is delayed")
 
 
 def _check_disturbed_minority(world: World, minority: list[SimNode]) -> None:
@@ -149,8 +184,8 @@ def _keep_asking_for_votes(node: SimNode) -> None:
     """Imitate candidates that can never win, and so must not hold back one that can."""
     epoch = node.core.epoch
     stale = VoteRequest(epoch, "stale/1", LogRecency(0, 0, 0), is_pre_vote=False)
-    deaf = VoteRequest(epoch + 1, "z/1", LogRecency(epoch, 10**6, 0), is_pre_vote=True)
-    for request in (stale, structs.replace(stale, epoch=epoch + 1, is_pre_vote=True), deaf):
+    unreachable = VoteRequest(epoch + 1, "z/1", LogRecency(epoch, 10**6, 0), is_pre_vote=True)
+    for request in (stale, structs.replace(stale, epoch=epoch + 1, is_pre_vote=True), unreachable):
         node.deliver(Received(-node.world.clients.next_number(), request))
     node.after(seconds(0.25), partial(_keep_asking_for_votes, node))
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from unittest.mock import patch
 
 from replog.core.effects import Stored
-from tests.simulator import actions, availability, elections
+from tests.simulator import actions, availability, election_faults
 from tests.simulator.clock import UNITS_PER_SECOND, seconds
 from tests.simulator.profile import draw_profile, focus_on_elections
 from tests.simulator.reader_threads import read_lines
@@ -26,8 +26,8 @@ TIME_PER_LOST_SEGMENT = seconds(5.0)
 """A node waits this long to retry a fetch from a peer that is still restoring the same segment."""
 RETRY_INTERVAL = seconds(0.5)
 ELECTION_SEEDS = range(1, 2**63, 3)
-"""With failover, every third history is about elections."""
-HANDLERS = actions.HANDLERS | elections.HANDLERS
+"""With failover, every third history is an election history."""
+HANDLERS = actions.HANDLERS | election_faults.HANDLERS
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +90,8 @@ def _simulate(world: World) -> None:
         world.start_later(node, within=2000)
     if world.profile.starts_after_bootstrap:
         world.clock.wait_for(lambda: world.membership.is_stable, within=seconds(10.0))
+    if world.profile.is_election_history:
+        election_faults.prepare(world)
     for _ in range(world.profile.steps):
         world.run_for(world.random.randint(*world.profile.gap))
         actions.act(world, HANDLERS)
@@ -111,7 +113,8 @@ def _check_safety(world: World) -> None:
 
 def check_recovery(world: World) -> None:
     """Stop all faults, and check that requests finish and the logs converge (P9)."""
-    if world.profile.is_about_elections:
+    is_random = bool(world.profile.actions)  # A script goes on to inspect the world.
+    if is_random:
         availability.check_majority_recovers(world)
     world.stop_faults()
     deadline = world.clock.now + _recovery_timeout(world)
@@ -128,7 +131,7 @@ def check_recovery(world: World) -> None:
     _check_linearizable_reads(world, deadline)
     _check_receipt(world, deadline)
     world.clients.check_no_read_waits()
-    if world.membership.is_stable and world.profile.actions:  # Scripts go on to inspect the world.
+    if world.membership.is_stable and is_random:
         availability.check_availability(world)
 
 
@@ -204,14 +207,12 @@ def _has_converged(world: World) -> bool:
     master = world.master
     if not world.is_serving or not world.is_idle(master):
         return False
-    # A take-over by a node that never had a membership leaves a fixed master.
-    if (
-        world.profile.has_failover
-        and not master.core.is_fixed_leader
-        and not (
-            world.membership.is_stable and master.core.leader.members is world.membership.committed
-        )
-    ):
+    membership = world.membership
+    is_fixed = not world.profile.has_failover or (
+        membership.is_restarted and master.core.is_fixed_leader
+    )
+    is_settled = membership.is_stable and master.rules.leadership.members == membership.committed
+    if not (is_fixed or is_settled):
         return False
     logs = set()
     for node in _members(world):

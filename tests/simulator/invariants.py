@@ -13,16 +13,25 @@ the append at that moment. The first rule then keeps it there.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections import defaultdict
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
 
 from replog.core.effects import AppendOutcome, AppendPending, RefusalReason, Refused, Stored
+from replog.core.types import Head
 from tests.simulator.disk import SimFilesystem
 from tests.simulator.freshness import FreshnessChecker
 from tests.simulator.idempotency import IdempotencyChecker
-from tests.simulator.node_record import NodeRecord
+from tests.simulator.node_record import NodeRecord, Promises
 from tests.simulator.payloads import COMMON_PAYLOADS, CommonPayloadChecker
-from tests.simulator.reader import GENESIS_HASH, DurableView, Lines, ParsedBatch, scan
+from tests.simulator.reader import (
+    GENESIS_HASH,
+    DurableView,
+    Lines,
+    ParsedBatch,
+    find_trailers,
+    scan,
+)
 from tests.simulator.requests import AckRequest, Append, Receipt
 from tests.simulator.violation import raise_violation
 
@@ -43,6 +52,8 @@ class Checker:
         batches: The batches that have entries, by hash. Their `prev` skips empty batches.
         last_nonempty_hash: Maps the hash of an empty batch to that of the last non-empty batch
             before it.
+        promises: What each data directory must remember, by node id.
+        committed_head: The last batch that an elected master has committed, which may be empty.
         trimmed_id: The last id that an operator has asked a master to trim.
         committed_first_id: The log start of the latest trim that a majority has stored.
         lost_oldest_id: The last id of the oldest segments that any disk has lost.
@@ -62,6 +73,8 @@ class Checker:
     epoch_owner: dict[int, str] = field(default_factory=dict)
     last_segment_by_head: dict[bytes, tuple[str, bytes]] = field(default_factory=dict)
     epoch_winners: dict[int, str] = field(default_factory=dict)
+    promises: dict[str, Promises] = field(default_factory=lambda: defaultdict(Promises))
+    committed_head: Head | None = None
     trimmed_id: int = 0
     committed_first_id: int = 0
     lost_oldest_id: int = 0
@@ -159,24 +172,32 @@ class Checker:
                 break
             record.retained_id = following.last_id
 
-    def check_truncation(self, name: str) -> None:
-        """Check that data truncated from a log is durably stored in the quarantine (R14)."""
+    def stored_trailers(self, name: str) -> set[bytes]:
+        """Return the trailers of a disk's untrimmed batches, also those that follow corruption."""
+        return {
+            trailer
+            for _, file in self.nodes[name].view.files()
+            for trailer in find_trailers(file.durable, after_id=self.trimmed_id)
+        }
+
+    def check_truncation(self, name: str, trailers_before: set[bytes]) -> None:
+        """Check that the quarantine has every truncated batch, readable or not (R14)."""
         record = self.nodes[name]
         before = {end for last_id, end in record.view.ends.items() if last_id > self.trimmed_id}
-        # A node may truncate committed entries that it cannot read, but it must keep their bytes.
-        had_intact_bytes, record.has_intact_bytes = record.has_intact_bytes, False
-        self.check_disk(name)
+        for batch in record.view.refresh():
+            self._register(batch)
         truncated = before.difference(record.view.ends.values())
+        # A node may truncate committed entries that it cannot read, but it must keep their bytes.
+        record.has_intact_bytes &= truncated.isdisjoint(self.committed_hashes.values())
+        self.check_disk(name)
         record.truncated_hashes |= truncated
         record.is_discarding_log = False
-        quarantined = [bytes(file.durable) for _, file in record.disk.durable_files(QUARANTINE)]
         if not record.view.last_id and record.view.is_intact:  # the node discarded its whole log
             record.visible_id = record.visible_id_before_kill = record.read_floor_id = 0
-        for each in truncated if had_intact_bytes or not record.is_corrupt else ():
-            if not any(each.hex().encode() in file for file in quarantined):
-                raise_violation(
-                    "R14", f"{name} truncated {self.batches[each]} without quarantining it"
-                )
+        quarantined = [file.durable for _, file in record.disk.durable_files(QUARANTINE)]
+        for trailer in sorted(trailers_before - self.stored_trailers(name)):
+            if not any(trailer in file for file in quarantined):
+                raise_violation("R14", f"{name} truncated {trailer!r} without quarantining it")
 
     def holds_whole_log(self, name: str) -> bool:
         """Whether a disk holds every committed entry that was not trimmed."""

@@ -27,25 +27,35 @@ class Leases:
 
     Attributes:
         may_be_lost: Whether a fault exceeded P3, so that only the entries are sure to survive.
+        revoked_before: The epoch of the last election that needed --take-over or --accept-loss.
     """
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.may_be_lost = False
+        self.revoked_before = 0
         self._requests: dict[int, tuple[str, frozenset[str]]] = {}
         """The consumer of each request, and the holders that were known when it was sent."""
         self._granted: dict[str, set[str]] = {}
         self._replaced: set[str] = set()
         """The holders whose lease was granted before a later one was requested and granted."""
 
-    def acquire(self) -> None:
-        """Ask for a consumer's lease, on behalf of a new holder."""
+    def acquire(self) -> int:
+        """Ask for a consumer's lease, on behalf of a new holder. Return the request's id."""
         world = self._world
         node, request = world.clients.choose_node(), world.clients.next_number()
         consumer = world.random.choice(CONSUMERS)
         self._requests[request] = consumer, frozenset(self._granted.get(consumer, ()))
         event = ConsumerRequested(request, consumer, AcquireLease(f"holder {request}", EntryId(0)))
         world.deliver_soon(node, lambda: node.deliver(event))
+        return request
+
+    def is_answered(self, request: int) -> bool:
+        return request not in self._requests
+
+    def excuse_granted(self) -> None:
+        """Allow the loss of the leases so far, because an operator has accepted a loss."""
+        self._granted, self._replaced = {}, set()
 
     def answered(self, answer: AnswerConsumer) -> None:
         consumer, earlier = self._requests.pop(answer.request)
@@ -56,23 +66,25 @@ class Leases:
 
     def check_final_state(self, master: SimNode) -> None:
         """Check that the log has the latest leases, and that the master knows them."""
-        holders = _stored_holders(master)
+        consumers = _stored_consumers(master)
+        holders = {name: one.get("holder", "") for name, one in consumers.items()}
         is_lost = self._granted.keys() - holders.keys() or self._replaced & {*holders.values()}
         if is_lost and not self.may_be_lost:
             raise_violation("P2", f"leases went to {self._granted}, but the log has {holders}")
         known = {name: one.holder for name, one in master.core.leader.offsets.all().items()}
         if known != holders:
             raise_violation("P2", f"the master knows the holders {known}, but stores {holders}")
+        for lease in filter(None, (one.get("lease") for one in consumers.values())):
+            if int(lease.partition("-")[0]) < self.revoked_before:
+                raise_violation("P2", f"the lease {lease} has outlived a take-over or a loss")
 
 
-def _stored_holders(node: SimNode) -> dict[str, str]:
-    """Return the holder of each lease, from the segment headers and the batch trailers."""
-    holders = {}
+def _stored_consumers(node: SimNode) -> dict[str, dict]:
+    """Return each consumer's fields, from the segment headers and the batch trailers."""
+    consumers = {}
     for _, file in node.disk.durable_files(SEGMENTS):
         for line in file.durable.splitlines():
             if b'"consumers":' in line:
                 [record] = json.loads(line).values()
-                holders |= {
-                    name: one.get("holder", "") for name, one in record["consumers"].items()
-                }
-    return holders
+                consumers |= record["consumers"]
+    return consumers

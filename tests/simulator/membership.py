@@ -28,11 +28,13 @@ class Membership:
 
     Attributes:
         committed: The latest membership that a master knew to be committed.
+        is_restarted: Whether a node that never had a membership has taken over.
     """
 
     def __init__(self, world: World, founders: list[SimNode]) -> None:
         self._world, self._founders = world, founders
         self.committed: Members | None = None
+        self.is_restarted = False
         self._leaving: set[str] = set()
         """The nodes whose removal was requested. It may take effect at any later time."""
         self._moved: list[SimNode] = []
@@ -44,11 +46,12 @@ class Membership:
         if members is None or members is self.committed:
             return
         if self.committed is None or master is self._world.master:
+            master.rules.leadership.check_committed_members(members)
             self.committed = members
 
     def restart_from(self, node: SimNode) -> None:
         """Expect a cluster of one after a take-over by a node whose log names no other nodes."""
-        self._founders = [node]
+        self._founders, self.is_restarted = [node], True
 
     def node_of(self, node_id: NodeId) -> SimNode:
         """Return the node that has this id, or had it before its disk was replaced."""
@@ -61,6 +64,12 @@ class Membership:
             return self._founders
         listed = [self.node_of(member.node_id) for member in self.committed.nodes]
         return [node for node in listed if node.name not in self._leaving]
+
+    @property
+    def voters(self) -> list[SimNode]:
+        if self.committed is None:
+            return self._founders
+        return [self.node_of(voter) for voter in sorted(self.committed.voters)]
 
     @property
     def possible_voters(self) -> list[frozenset[NodeId]]:

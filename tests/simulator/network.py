@@ -82,6 +82,7 @@ class Network:
 
     Attributes:
         paused: The (from, to) pairs of names whose traffic is held.
+        severed: The pairs that stay paused even when the others are resumed.
         corrupts: The number of batches still to be delivered with a flipped bit.
         duplicates: The number of messages still to be delivered twice.
         replay_rate: How often an earlier message of the same type precedes one that is sent.
@@ -94,6 +95,7 @@ class Network:
         self._random = random
         self._ends: list[Endpoint] = []
         self.paused: set[tuple[str, str]] = set()
+        self.severed: set[tuple[str, str]] = set()
         self.latency = (1, 50)
         self.corrupts = 0
         self.duplicates = 0
@@ -188,6 +190,10 @@ class Network:
     def pause(self, source: str, target: str) -> None:
         self.paused.add((source, target))
 
+    def sever(self, first: str, second: str) -> None:
+        self.severed |= {(first, second), (second, first)}
+        self.paused |= self.severed
+
     def pause_for(self, duration: int, source: str, target: str) -> None:
         self.pause(source, target)
         self._clock.after(duration, partial(self.resume, (source, target)))
@@ -195,6 +201,7 @@ class Network:
     def resume(self, *pairs: tuple[str, str]) -> None:
         """End these pauses or all of them, and deliver the held messages in order."""
         self.paused.difference_update(pairs or tuple(self.paused))
+        self.paused |= self.severed
         for end in list(self._ends):
             for _ in range(len(end.in_flight)):
                 self._clock.after(self._delay(), partial(self._arrive, end))

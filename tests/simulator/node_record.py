@@ -12,6 +12,22 @@ from tests.simulator.reader import DurableView
 
 
 @dataclass(slots=True)
+class Promises:
+    """What the processes on one data directory have told other nodes, and so must never forget.
+
+    Attributes:
+        votes: The candidate of its first vote in each epoch.
+        membership_number: The latest membership in the log that it last reported to a leader.
+        has_lost_tail: Whether it has truncated committed entries, and not yet caught up.
+    """
+
+    epoch: int = 0
+    votes: dict[int, str] = field(default_factory=dict)
+    membership_number: int = 0
+    has_lost_tail: bool = False
+
+
+@dataclass(slots=True)
 class NodeRecord:
     """The state that the checker keeps for one node.
 

@@ -87,9 +87,10 @@ def _help_voters(world: World) -> None:
     voters = [node for node in world.nodes if node.node_id in voter_ids and node.core]
     intact = [node for node in voters if not _has_lost_tail(node)]
     quorum = majority(len(voter_ids))
-    is_unanimity_possible = len(voters) == len(voter_ids) and all(
-        _knows_voters(node) and _stored_voters(node) == voter_ids for node in voters
-    )
+    able = [node for node in voters if _knows_voters(node)]
+    voter_sets = [_stored_voters(node) for node in able]
+    is_agreed = voter_sets.count(voter_ids) >= quorum or all(one <= voter_ids for one in voter_sets)
+    is_unanimity_possible = len(able) == len(voter_ids) and is_agreed
     listed_urls = {member.peer_url for member in members.nodes} if members else set()
     moved = [node for node in voters if members and node.url not in listed_urls]
     if any(_recency(node) == _recency(survivor) for node in moved if node in intact):
@@ -107,7 +108,8 @@ def _help_voters(world: World) -> None:
         _restart_as_master(world, survivor, takes_over=True, accepts_loss=False)
     elif len(intact) < quorum and not is_unanimity_possible:
         world.count("operator: lost tails")
-        takes_over = world.counts["operator: lost tails"] > 1  # The first attempt elected nobody.
+        # Voters that have lost the latest membership cannot vote, even for --accept-loss.
+        takes_over = survivor not in able or len(able) < quorum
         seed_urls = survivor.seed_urls
         survivor.seed_urls += tuple(node.url for node in moved if node is not survivor)
         _restart_as_master(world, survivor, takes_over=takes_over, accepts_loss=True)
@@ -165,7 +167,8 @@ def _restart_as_master(
     world: World, node: SimNode, *, takes_over: bool, accepts_loss: bool
 ) -> None:
     """Start a node once with `--role master` and the given flags."""
-    role, node.role, world.leases.may_be_lost = node.role, Role.MASTER, True
+    role, node.role = node.role, Role.MASTER
+    world.leases.excuse_granted()
     if takes_over and node.core.members is None:
         world.membership.restart_from(node)
     world.end_process(node, lost_power=False)

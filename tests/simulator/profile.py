@@ -96,7 +96,7 @@ ELECTION_ACTIONS: dict[str, float] = {
     "trim": 2.0,
     "read": 3.0,
     "send requests": 4.0,
-    "send stray messages": 3.0,
+    "imitate former members": 3.0,
     "end all outages": 8.0,
     "start rival campaigns": 5.0,
     "transfer the leadership": 2.0,
@@ -112,7 +112,7 @@ ELECTION_ACTIONS: dict[str, float] = {
     "acquire a lease": 1.0,
     "add a node": 1.0,
 }
-"""The weights in histories that are about elections."""
+"""The weights in election histories."""
 
 ELECTION_LOSSES = {
     "lose tail": 3.0,
@@ -122,7 +122,7 @@ ELECTION_LOSSES = {
 }
 """The faults that only some of those histories have, because a majority may then not suffice."""
 
-AMBUSH_MOMENTS = ("epoch", "vote", "transfer", "no-op", "rejoin", "membership")
+FAULT_TRIGGERS = ("epoch", "vote", "transfer", "no-op", "report", "rejoin", "membership")
 
 REQUIRED_ACTIONS = frozenset(
     {"append", "read", "restart", "resume", "free disk", "end all outages"}
@@ -163,7 +163,7 @@ class Profile:
         window: The maximum number of bytes that a node reads for one message or `Fetch`.
         drift: How far a node's clock rate may differ from the simulator's, per mille.
         is_capped: Whether faults spare the last copy, so that all guarantees hold.
-        ambush_rates: For each kind of step, the probability that a fault follows at once.
+        targeted_fault_rates: For each kind of step, the probability that a fault follows at once.
         replay_rate: The probability that an old vote or confirmation precedes a new one.
     """
 
@@ -194,12 +194,12 @@ class Profile:
     window: int
     drift: int
     is_capped: bool
-    ambush_rates: dict[str, float] = field(default_factory=dict)
+    targeted_fault_rates: dict[str, float] = field(default_factory=dict)
     replay_rate: float = 0.0
 
     @property
-    def is_about_elections(self) -> bool:
-        return bool(self.ambush_rates)
+    def is_election_history(self) -> bool:
+        return bool(self.targeted_fault_rates)
 
 
 def draw_profile(
@@ -269,8 +269,8 @@ def focus_on_elections(random: Random, profile: Profile) -> Profile:
     weights = ELECTION_ACTIONS | (losses if random.random() < 0.4 else {})
     return replace(
         profile,
-        spares=min(1, NODES_MAX - 1 - profile.secondaries),
-        starts_after_bootstrap=True,
+        spares=min(random.choice((1, 1, 2)), NODES_MAX - 1 - profile.secondaries),
+        starts_after_bootstrap=random.random() < 0.8,
         election_timeouts_s=(1.6,),
         steps=random.randint(*STEPS_LONG),
         actions={name: weight * random.choice((0.5, 1.0, 2.0)) for name, weight in weights.items()},
@@ -278,7 +278,9 @@ def focus_on_elections(random: Random, profile: Profile) -> Profile:
         tick=TICK_RANGES[1],
         restart=(10, random.choice((300, seconds(1.0)))),
         segment_bytes_max=random.choice((700, 1500)),
-        ambush_rates={moment: random.choice((0.0, 0.1, 0.4)) for moment in AMBUSH_MOMENTS},
+        targeted_fault_rates={
+            trigger: random.choice((0.0, 0.1, 0.4)) for trigger in FAULT_TRIGGERS
+        },
         replay_rate=random.choice((0.0, 0.5, 0.5)),
     )
 

@@ -91,6 +91,11 @@ def scan_once(data: bytes, *, prev: bytes, last_id: int) -> tuple[ParsedBatch, .
     return tuple(found)
 
 
+def find_trailers(data: bytes, *, after_id: int) -> list[bytes]:
+    """Return the trailers of the batches that end after an id, without verifying them."""
+    return [match.group() for match in _TRAILER.finditer(data) if int(match[2]) > after_id]
+
+
 def last_batch(data: bytes, heads: Mapping[int, Collection[bytes]]) -> ParsedBatch | None:
     """Return a file's last batch if it follows one of `heads`, which maps last ids to hashes."""
     trailers = list(_TRAILER.finditer(data))

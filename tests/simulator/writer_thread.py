@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING
 
-from replog.core.effects import PersistBatches, Repair
+from replog.core.effects import PersistBatches, Repair, TruncateLog
 from replog.core.errors import ReplogError
 from replog.core.events import (
     DiskWriteDelayed,
@@ -65,6 +65,8 @@ class SimWriter:
         self._marked_id = self._log.durable.last_id
         self._is_writing = False
         self._has_failed = False
+        self._trailers_before: set[bytes] = set()
+        """The batches on the disk before the latest truncation."""
         self.hangs_until = 0
 
     @property
@@ -132,6 +134,8 @@ class SimWriter:
             yield world.repair_time()
         while job is not None:
             before = self._log.head
+            if isinstance(job, TruncateLog):
+                self._trailers_before = world.checker.stored_trailers(node.name)
             step = self._disk_jobs.run(job)
             self._inform_checker(job, step, before)
             events += step.events
@@ -172,7 +176,7 @@ class SimWriter:
                 case Written():
                     world.batch_written(node, event.head.epoch, event.payload, before)
                 case LogTruncated():
-                    world.cut(node)
+                    world.truncated(node, self._trailers_before)
                 case TruncateRefused():
                     world.count("truncation refused")
                 case RepairStored():

@@ -3,13 +3,14 @@
 PURE.
 
 A broken rule loses an entry only after several more coincidences, which few histories have. These
-checks see what a process found on its disk, its events and its effects. They ask the core only
-whether it leads.
+checks see what a process found on its disk, its events and its effects. They ask the core only for
+its role, and whether it leads without an election.
 
-    promises     what a process has stored, and that its messages agree with it
+    process      the state of a process, as its disk, events and effects show it
+    promises     a process stores what it promises, and still knows it after a restart
     elections    votes, campaigns and the right to lead
     leadership   commits, trims, membership changes, transfers and check quorum
-    reads        the confirmations that linearizable reads and final refusals need
+    reads        the confirmations that linearizable reads, lag and final refusals need
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from replog.core.effects import Effect
-from replog.core.events import Event
+from replog.core.events import Event, Ticked
 from tests.simulator.rules.elections import ElectionRules
 from tests.simulator.rules.leadership import LeadershipRules
-from tests.simulator.rules.promises import Promises
+from tests.simulator.rules.process import ObservedProcess
+from tests.simulator.rules.promises import PromiseRules
 from tests.simulator.rules.reads import ReadRules
 
 if TYPE_CHECKING:
@@ -32,29 +34,37 @@ class RuleChecker:
 
     def __init__(self, node: SimNode) -> None:
         self._node = node
-        self._promises = Promises(node)
-        self._elections = ElectionRules(self._promises)
-        self._reads = ReadRules(self._promises)
-        self._leadership: LeadershipRules | None = None
+        self._process = process = ObservedProcess(node)
+        self._promises = PromiseRules(process)
+        self._elections = ElectionRules(process)
+        self._reads = ReadRules(process)
+        self.leadership: LeadershipRules | None = None
 
     def check_step(self, event: Event | None, effects: list[Effect]) -> None:
         """Check a step before its effects are performed. The event of the first step is None."""
-        promises, elections, reads = self._promises, self._elections, self._reads
+        process, promises = self._process, self._promises
+        elections, reads = self._elections, self._reads
+        if type(event) is Ticked and not effects and not self._node.is_leading:
+            process.now = event.now  # A quarter of all steps are such idle ticks.
+            return
+        process.observe(event)
         promises.observe(event)
         elections.observe(event)
+        # The effects of a leader's last step may still apply what it has committed.
+        leadership = self.leadership
         if not self._node.is_leading:
-            self._leadership = None
-        elif self._leadership is None:
+            self.leadership = None
+        elif leadership is None:
+            leadership = self.leadership = LeadershipRules(process)
             elections.check_right_to_lead()
-            self._leadership = LeadershipRules(promises)
-        leadership = self._leadership
-        if leadership is not None:
+        if self.leadership is not None:
             leadership.observe(event)
-        reads.observe(event, leadership)
+        reads.observe(event, self.leadership)
         for effect in effects:
             elections.check(effect, event)
-            promises.check(effect, event)
+            promises.check(effect, event, is_leader=leadership is not None)
             if leadership is not None:
                 leadership.check(effect)
-            reads.check(effect, leadership)
-        elections.check_reaction(event, effects)
+            reads.check(effect, self.leadership)
+            process.record(effect)
+        elections.check_reaction(event)

@@ -1,6 +1,9 @@
 """Checks votes, campaigns and the right to lead (Raft, sections 3.4, 3.6.1 and 9.6).
 
 PURE.
+
+A leader without a real majority, or with an outdated log, overwrites committed entries. A node that
+campaigns too early deposes a healthy leader, or splits the vote.
 """
 
 from __future__ import annotations
@@ -8,116 +11,158 @@ from __future__ import annotations
 from collections import defaultdict
 
 from replog.core.effects import Effect, Send, StoreEpoch
-from replog.core.events import Event, LinkId, Received
-from replog.core.messages import Hello, Refusal, TimeoutNow, VoteRequest, VoteResponse, Welcome
-from replog.core.types import TAKE_OVER_EPOCH_STEP, NodeId, node_id_from_owner, ticks
-from tests.simulator.rules.promises import Promises
+from replog.core.events import Event, Received
+from replog.core.messages import (
+    Heartbeat,
+    Hello,
+    Refusal,
+    RefusalKind,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+    Welcome,
+)
+from replog.core.raft import FAST_ELECTION_TIMEOUT_S, RaftRole
+from replog.core.types import TAKE_OVER_EPOCH_STEP, NodeId, ticks
+from tests.simulator.rules.process import ObservedProcess
+
+POSTPONEMENT_MIN = ticks(FAST_ELECTION_TIMEOUT_S[0])
 
 
 class ElectionRules:
     """The elections of one process, as a voter and as a candidate."""
 
-    def __init__(self, promises: Promises) -> None:
-        self._own, self._node, self._require = promises, promises.node, promises.require
+    def __init__(self, process: ObservedProcess) -> None:
+        self._process, self._node, self._require = process, process.node, process.require
         self._timeout = ticks(self._node.world.election_timeouts_s[self._node.name])
         self._quiet_until = 0
-        """The end of the election timeout that began with this process's last vote."""
+        """The time until which its last vote or pre-vote keeps this process from campaigning."""
+        self._has_granted_pre_vote = False
+        """Whether it has granted a pre-vote since it last took part in an election."""
         self._sender: NodeId | None = None
-        self._candidates: dict[LinkId, NodeId] = {}
         self._grants: defaultdict[tuple[int, bool], dict[NodeId, VoteResponse]] = defaultdict(dict)
         """The votes that this process has received, by epoch and by whether they are pre-votes."""
 
     def observe(self, event: Event | None) -> None:
-        self._sender = self._own.peers.get(event.link) if isinstance(event, Received) else None
-        match event:
-            case Received(_, Welcome()):
+        if type(event) is not Received:
+            return
+        self._sender = self._process.peers.get(event.link)
+        match event.message:
+            case Welcome():
                 self._quiet_until = 0
-            case Received(link, VoteRequest() as request):
-                self._candidates[link] = request.candidate
-            case Received(_, VoteResponse(is_granted=True) as vote) if self._sender:
+            case VoteResponse(is_granted=True) as vote if self._sender:
                 self._grants[vote.epoch, vote.is_pre_vote][self._sender] = vote
 
     def check(self, effect: Effect, event: Event | None) -> None:
-        own = self._own
         match effect:
+            case Send(_, VoteRequest() as request):
+                self._check_campaign(request)
+            case Send(_, VoteResponse(is_granted=True) as vote):
+                self._check_grant(vote, event)
+            case Send(_, Refusal(RefusalKind.STALE_EPOCH)) if self._node.is_following:
+                process = self._process
+                is_stale = event.message.epoch < process.epoch or not process.has_had_voters
+                self._require(is_stale, "a node follows the winner of its epoch", event)
             case StoreEpoch() if self._node.core.single_voter is None and event is not None:
                 self._check_stored_vote(effect, event)
-            case Send(_, VoteRequest() as request):
-                is_true = request.recency == own.recency and not own.is_writing
-                self._require(is_true, "a candidate names the end of its log", request)
-                self._require(request.accepts_loss <= own.accepts_loss, "only a flag accepts loss")
-                if request.is_pre_vote:
-                    self._require(not self._has_live_leader, "a live leader is not challenged")
-                    self._require(own.now >= self._quiet_until, "a voter lets its candidate win")
-                else:
-                    own.require_durable(request.epoch, own.node_id)
-            case Send(link, VoteResponse(is_granted=True) as vote):
-                is_open = not (vote.is_pre_vote or vote.epoch in own.welcomed_epochs.values())
-                self._quiet_until = own.now + self._timeout if is_open else 0
-                if vote.is_pre_vote:
-                    self._require(not self._has_live_leader, "a live leader is not challenged")
-                    could_vote = vote.epoch > own.epoch and not own.pending_epoch_writes
-                    self._require(could_vote, "a pre-vote promises a real vote", own.epoch, vote)
-                    self._check_log_of(event.message)
-                else:
-                    # The winner's `Welcome` replaces the stored vote.
-                    winner = self._node.world.checker.epoch_winners.get(vote.epoch)
-                    own.require_durable(
-                        vote.epoch, node_id_from_owner(self._candidates[link]), winner
-                    )
-                if isinstance(event, Received):  # Otherwise it was made before a disk write.
-                    is_same = set(vote.voters) == own.voters or not own.voters or own.takes_over
-                    self._require(is_same, "the latest membership applies", own.members, vote)
-                    own.require_tail_reported(vote)
+
+    def _check_campaign(self, request: VoteRequest) -> None:
+        process = self._process
+        is_accurate = request.recency == process.recency and not process.is_writing
+        self._require(is_accurate, "a candidate reports its real last batch", request)
+        rule = "only --accept-loss sets accepts_loss"
+        self._require(process.accepts_loss or not request.accepts_loss, rule)
+        if request.is_pre_vote:
+            self._require(not self._has_live_leader, "a live leader is not challenged")
+            rule = "a node that has just granted a vote or a pre-vote postpones its campaign"
+            self._require(process.now >= self._quiet_until, rule)
+
+    def _check_grant(self, vote: VoteResponse, event: Event) -> None:
+        process, is_follower = self._process, self._node.core.role is RaftRole.FOLLOWER
+        if vote.is_pre_vote:
+            self._require(not self._has_live_leader, "a live leader is not challenged")
+            could_vote = vote.epoch > process.epoch and not process.pending_epoch_writes
+            rule = "a pre-vote is granted only if the real vote could be stored"
+            self._require(could_vote, rule, process.epoch, vote)
+            self._check_log_of(event.message)
+            postpones = not self._has_granted_pre_vote and is_follower
+            self._quiet_until = process.now + POSTPONEMENT_MIN if postpones else 0
+            self._has_granted_pre_vote = True
+        else:
+            is_decided = vote.epoch in process.welcomed_epochs.values()
+            # A pre-candidate that repeats its vote goes on collecting pre-votes.
+            is_repeated = isinstance(event, Received) and not is_follower
+            self._quiet_until = 0 if is_decided or is_repeated else process.now + self._timeout
+        if isinstance(event, Received):  # A vote that waited for the disk may be outdated.
+            is_current = set(vote.voters) == process.voters or not process.voters
+            rule = "a vote lists the voters of the latest membership"
+            self._require(is_current or process.takes_over, rule, process.members, vote)
+            rule = "a node reports whether it has lost its tail"
+            self._require(vote.has_lost_tail == process.has_lost_tail, rule, vote)
 
     @property
     def _has_live_leader(self) -> bool:
-        own = self._own
-        is_heard = own.leader_link is not None and own.now - own.leader_heard_at < self._timeout
-        return is_heard or self._node.is_leading
+        process = self._process
+        silence = process.now - process.leader_heard_at
+        return (
+            process.leader_link is not None and silence < self._timeout
+        ) or self._node.is_leading
 
     def _check_stored_vote(self, effect: StoreEpoch, event: Event) -> None:
-        own, message = self._own, event.message if isinstance(event, Received) else None
+        process, message = self._process, event.message if isinstance(event, Received) else None
         is_pre_vote = isinstance(message, VoteRequest) and message.is_pre_vote
         self._require(not is_pre_vote, "a pre-vote stores nothing", effect)
         if isinstance(message, Welcome):
             return
-        is_free = effect.epoch > own.epoch or not own.vote
-        self._require(is_free, "a node votes once in an epoch", own.vote, effect)
+        self._has_granted_pre_vote = False
+        is_first_vote = effect.epoch > process.epoch or not process.vote
+        self._require(is_first_vote, "a node votes once in an epoch", process.vote, effect)
         if isinstance(message, VoteRequest) and effect.owner:
             self._check_log_of(message)
         elif effect.owner:
-            is_told = isinstance(message, TimeoutNow) and own.is_from_leader(event.link)
+            is_transferee = isinstance(message, TimeoutNow) and process.is_from_leader(event.link)
+            has_pre_votes = self._has_quorum(effect.epoch, is_pre_vote=True)
             rule = "a campaign needs a pre-vote or a transfer"
-            self._require(is_told or self._has_quorum(effect.epoch, is_pre_vote=True), rule, effect)
-            is_eligible = own.node_id in own.voters and self._may_vote and not own.damage
-            self._require(
-                is_eligible or own.takes_over, "only an intact voter campaigns", own.members
-            )
+            self._require(is_transferee or has_pre_votes, rule, effect)
+            is_voter = process.node_id in process.voters and self._may_vote
+            is_intact = not process.damage and not self._lacks_commit(process.head.last_id)
+            rule = "only a voter with an intact log campaigns"
+            self._require((is_voter and is_intact) or process.takes_over, rule, process.members)
 
     @property
     def _may_vote(self) -> bool:
-        own = self._own
-        has_lost_voters = own.has_lost_tail and own.recency[2] < own.highest_membership
-        has_missed_take_over = own.epoch - own.head.epoch >= TAKE_OVER_EPOCH_STEP
-        return not (has_lost_voters or (has_missed_take_over and own.highest_membership))
+        process = self._process
+        has_lost_voters = (
+            process.has_lost_tail and process.membership_number < process.highest_membership
+        )
+        has_missed_take_over = process.epoch - process.head.epoch >= TAKE_OVER_EPOCH_STEP
+        return not (has_lost_voters or (has_missed_take_over and process.has_had_voters))
+
+    def _lacks_commit(self, last_id: int) -> bool:
+        return self._process.has_lost_tail and last_id < self._process.known_commit_id
 
     def _deserves_vote(self, request: VoteRequest) -> bool:
-        own = self._own
-        lacks_commit = own.has_lost_tail and request.recency.last_id < own.known_commit_id
-        is_complete = request.accepts_loss or not lacks_commit
-        return tuple(request.recency) >= tuple(own.recency) and is_complete and self._may_vote
+        is_complete = request.accepts_loss or not self._lacks_commit(request.recency.last_id)
+        is_recent = tuple(request.recency) >= tuple(self._process.recency)
+        return is_recent and is_complete and self._may_vote
 
     def _check_log_of(self, request: VoteRequest) -> None:
         rule = "a vote goes only to a log that is at least as recent"
-        self._require(self._deserves_vote(request), rule, self._own.recency, request)
+        self._require(self._deserves_vote(request), rule, self._process.recency, request)
+
+    def _votes(self, epoch: int, *, is_pre_vote: bool) -> list[VoteResponse]:
+        grants = self._grants[epoch, is_pre_vote]
+        return [vote for node, vote in grants.items() if node in self._process.voters]
+
+    def _has_intact_majority(self, votes: list[VoteResponse]) -> bool:
+        intact = 1 + sum(not vote.has_lost_tail for vote in votes)
+        return not self._process.has_lost_tail and 2 * intact > len(self._process.voters)
 
     def _has_quorum(self, epoch: int, *, is_pre_vote: bool) -> bool:
-        """Whether a majority with whole logs has voted, or all voters have and agree on the set."""
-        own, voters = self._own, self._own.voters
-        votes = [vote for node, vote in self._grants[epoch, is_pre_vote].items() if node in voters]
-        whole = 1 + sum(own.accepts_loss or not vote.has_lost_tail for vote in votes)
-        if 2 * whole > len(voters) and (own.accepts_loss or not own.has_lost_tail):
+        """Whether a majority with intact logs has voted, or all voters, who agree on the set."""
+        voters, votes = self._process.voters, self._votes(epoch, is_pre_vote=is_pre_vote)
+        is_majority = 2 * (1 + len(votes)) > len(voters)
+        if self._has_intact_majority(votes) or (is_majority and self._process.accepts_loss):
             return True
         agreeing = 1 + sum(set(vote.voters) == voters for vote in votes)
         is_agreed = 2 * agreeing > len(voters) or all(set(vote.voters) <= voters for vote in votes)
@@ -125,39 +170,65 @@ class ElectionRules:
 
     def check_right_to_lead(self) -> None:
         """Check the step in which this process becomes a leader."""
-        own, checker = self._own, self._node.world.checker
+        process = self._process
+        is_forced = process.takes_over or process.accepts_loss
+        votes = self._votes(process.epoch, is_pre_vote=False)
+        if is_forced or not self._has_intact_majority(votes):
+            process.checker.committed_head = None  # Only entries are sure to survive such a loss.
         if self._node.core.single_voter is not None:
-            is_alone = own.voters == {own.node_id} or not own.highest_membership
-            self._require(is_alone, "only a single voter leads without an election", own.members)
-            own.has_lost_tail = False
-        elif not own.takes_over:
-            is_elected = self._has_quorum(own.epoch, is_pre_vote=False)
+            is_alone = process.voters == {process.node_id} or not process.has_had_voters
+            self._require(
+                is_alone, "only a single voter leads without an election", process.members
+            )
+            process.has_lost_tail = False
+        elif is_forced:
+            self._node.world.leases.revoked_before = process.epoch
+        if self._node.core.single_voter is None and not process.takes_over:
+            is_elected = self._has_quorum(process.epoch, is_pre_vote=False)
             rule = "a leader has a majority of its epoch's votes"
-            self._require(is_elected, rule, own.voters, self._grants[own.epoch, False])
-            winner = checker.epoch_winners.setdefault(own.epoch, own.node_id)
-            self._require(winner == own.node_id, "an epoch has one leader", own.epoch, winner)
-            checker.check_disk(self._node.name)
-            record = checker.nodes[self._node.name]
-            earlier = (one for one in reversed(checker.committed_batches) if one.epoch < own.epoch)
-            last = next(earlier, None)
-            is_held = last is None or record.view.ends.get(last.last_id) == last.hash
-            self._require(is_held or record.is_corrupt, "a leader has all committed entries", last)
-        own.takes_over = own.accepts_loss = False
+            self._require(is_elected, rule, process.voters, votes)
+            self._require(not process.damage, "a damaged log is not elected", process.damage)
+            if process.trusts_disks:
+                self._check_winner()
+        process.takes_over = process.accepts_loss = False
 
-    def check_reaction(self, event: Event | None, effects: list[Effect]) -> None:
-        """Check what a step must not leave out, because that would delay an election."""
-        if not isinstance(event, Received) or self._node.core.single_voter is not None:
+    def _check_winner(self) -> None:
+        process, checker = self._process, self._process.checker
+        winner = checker.epoch_winners.setdefault(process.epoch, process.vote)
+        self._require(winner == process.vote, "an epoch has one leader", process.epoch, winner)
+        checker.check_disk(self._node.name)
+        record, head = checker.nodes[self._node.name], checker.committed_head
+        if record.is_corrupt:
             return
-        own, message = self._own, event.message
+        earlier = (one for one in reversed(checker.committed_batches) if one.epoch < process.epoch)
+        last = next(earlier, None)
+        is_held = last is None or record.view.ends.get(last.last_id) == last.hash
+        self._require(is_held, "a leader has all committed entries", last)
+        if head is not None and head.epoch < process.epoch:
+            is_held = head.hash in record.view.hashes or head.last_id <= record.view.missing_id
+            self._require(is_held, "a leader has all committed memberships, trims and leases", head)
+
+    def check_reaction(self, event: Event | None) -> None:
+        """Check what a step must not leave out, because that would delay an election."""
+        if type(event) is not Received or self._node.core.single_voter is not None:
+            return
+        process, message = self._process, event.message
         match message:
+            case Heartbeat(epoch=epoch, step_down_cause="") | Welcome(epoch=epoch):
+                if event.link in process.dialled_links or not self._node.is_leading:
+                    return
             case VoteRequest(is_pre_vote=False, epoch=epoch):
-                is_free = epoch == own.epoch and not own.vote and not own.has_lost_tail
-                is_withheld = is_free and self._deserves_vote(message)
-                self._require(not is_withheld, "a free vote goes to a recent log", message)
-            case VoteResponse(voter_epoch=epoch) | Hello(epoch=epoch) if self._sender in own.voters:
-                pass
+                is_uncast = epoch == process.epoch and not process.vote
+                is_withheld = is_uncast and self._deserves_vote(message)
+                rule = "a node that has not voted yet votes for a log that is at least as recent"
+                self._require(not is_withheld, rule, message)
+            case VoteResponse(voter_epoch=epoch) | Hello(epoch=epoch):
+                if self._sender not in process.voters:
+                    return
             case Refusal(epoch=epoch) if self._sender and self._node.is_leading:
                 pass
             case _:
                 return
-        self._require(own.epoch >= epoch, "a node adopts a higher epoch", own.epoch, message)
+        self._require(
+            process.epoch >= epoch, "a node adopts a higher epoch", process.epoch, message
+        )

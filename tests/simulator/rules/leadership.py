@@ -1,14 +1,19 @@
 """Checks a leader's commits, trims, membership changes and transfers (Raft, 3.6, 3.10 and 4.1).
 
 PURE.
+
+A batch that is committed too early can be overwritten by the next leader. Two membership changes at
+once can produce majorities that do not overlap.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from math import inf
 
-from replog.core.effects import Effect, Persist, Send, StoreCommitId, Trim
+from replog.core.consumers import ConsumerState
+from replog.core.effects import AnswerConsumer, Effect, Persist, Send, StoreCommitId
 from replog.core.events import (
     BatchesSent,
     Event,
@@ -22,20 +27,22 @@ from replog.core.events import (
     Ticked,
     Written,
 )
+from replog.core.leader.leader import LEADER_TRANSFER_TIMEOUT
 from replog.core.membership import Members
 from replog.core.messages import (
     Acknowledgement,
     Batches,
     CaughtUp,
     Heartbeat,
+    LeaderCheckAck,
     LogReport,
     Message,
     StreamStart,
     TimeoutNow,
 )
 from replog.core.timeouts import derive_timeouts
-from replog.core.types import TAKE_OVER_EPOCH_STEP, Head, NodeId, ticks
-from tests.simulator.rules.promises import Promises
+from replog.core.types import Head, NodeId
+from tests.simulator.rules.process import ObservedProcess
 
 
 @dataclass(slots=True)
@@ -45,10 +52,13 @@ class Stream:
     Attributes:
         required_number: If the follower has lost its tail, the batch that it must store before it
             counts again.
+        required_id: The leader's last id when the follower reported its log.
     """
 
     report_number: int
-    required_number: int | None
+    required_number: int | None = None
+    required_id: int = 0
+    is_intact: bool = True
     sent: Head | None = None
     stored: Head | None = None
 
@@ -61,29 +71,34 @@ class LeadershipRules:
         committed_number: The last of its batches that a majority has acknowledged.
     """
 
-    def __init__(self, promises: Promises) -> None:
-        self._own, self._require = promises, promises.require
-        node = promises.node
+    def __init__(self, process: ObservedProcess) -> None:
+        self._process, self._require = process, process.require
+        node = process.node
         self._checker = node.world.checker
-        self._check_quorum = derive_timeouts(node.world.election_timeouts_s[node.name]).check_quorum
-        self.members = self._previous_members = promises.members
-        self.committed_number = self._membership_number = self._previous_number = 0
+        self._timeouts = derive_timeouts(node.world.election_timeouts_s[node.name])
+        self._use_members(process.members, 0)
+        self._previous_members, self._previous_number = process.members, 0
+        self.committed_number = 0
         self._was_alone = self.is_alone
+        self._takes_over = process.takes_over and node.core.single_voter is None
         self._committed_voters: frozenset[NodeId] = frozenset()
-        self._heads = [promises.head]
+        self._heads = [process.head]
         self._numbers: dict[Head, int] = {}
         self._streams: dict[LinkId, Stream] = {}
         self._removals: set[NodeId | None] = set()
-        self._heard_at: dict[NodeId, int] = dict.fromkeys(promises.peers.values(), promises.now)
-        self.started_at = self._quorum_heard_at = self._transfer_ends_at = promises.now
+        self._heard_at: dict[NodeId, int] = dict.fromkeys(process.peers.values(), process.now)
+        self._reachable: dict[NodeId, tuple[NodeId, ...]] = {}
+        self._lease_numbers: dict[str, int] = {}
+        """The batch that first stored the lease of each holder."""
+        self.started_at = self._quorum_heard_at = self._transfer_ends_at = process.now
+        self._grown_at = process.now
+        self._transferee: NodeId | None = None
+        self._count_copies()
 
-    @property
-    def voters(self) -> frozenset[NodeId]:
-        return (self.members and self.members.voters) or frozenset((self._own.node_id,))
-
-    @property
-    def is_alone(self) -> bool:
-        return len(self.voters) == 1
+    def _use_members(self, members: Members | None, batch_number: int) -> None:
+        self.members, self._membership_number = members, batch_number
+        self.voters = (members and members.voters) or frozenset((self._process.node_id,))
+        self.is_alone = len(self.voters) == 1
 
     @property
     def knows_commit_index(self) -> bool:
@@ -95,11 +110,13 @@ class LeadershipRules:
 
     def majority_value(self, values: Mapping[NodeId, int], *, own: int) -> int:
         """Return the highest value that a majority of the voters has reached, or 0."""
-        reached = (own if one == self._own.node_id else values.get(one, 0) for one in self.voters)
+        reached = (
+            own if one == self._process.node_id else values.get(one, 0) for one in self.voters
+        )
         return sorted(reached, reverse=True)[len(self.voters) // 2]
 
     def _matched_streams(self) -> dict[NodeId, Stream]:
-        streams = ((node, self._streams.get(link)) for link, node in self._own.peers.items())
+        streams = ((node, self._streams.get(link)) for link, node in self._process.peers.items())
         return {node: stream for node, stream in streams if stream and stream.stored}
 
     def _count_copies(self) -> None:
@@ -109,22 +126,26 @@ class LeadershipRules:
             if stream.required_number is None
         }
         number = self.majority_value(stored, own=self._own_number)
-        self.committed_number = max(self.committed_number, number)
+        if number > self.committed_number:
+            self.committed_number, head = number, self._heads[number]
+            latest = self._checker.committed_head
+            if not self.is_alone and (latest is None or latest.epoch <= head.epoch):
+                self._checker.committed_head = head
         if self.members and self._is_membership_committed:
             self._committed_voters, checker = self.voters, self._checker
             checker.committed_first_id = max(checker.committed_first_id, self.members.first_id)
 
     def observe(self, event: Event | None) -> None:
-        own = self._own
+        process = self._process
         match event:
             case Ticked(now):
                 heard_at = self.majority_value(self._heard_at, own=now)
                 self._quorum_heard_at = max(self._quorum_heard_at, heard_at)
-                is_heard = now - self._quorum_heard_at <= self._check_quorum
+                is_heard = now - self._quorum_heard_at <= self._timeouts.check_quorum
                 self._require(is_heard, "a leader without a majority steps down", self._heard_at)
-                self._require(self.is_alone or not own.damage, "a damaged leader steps down")
-            case Received(link, message) if link in own.peers:
-                self._heard_at[own.peers[link]] = own.now
+                self._require(self.is_alone or not process.damage, "a damaged leader steps down")
+            case Received(link, message) if link in process.peers:
+                self._heard_at[process.peers[link]] = process.now
                 self._observe_message(link, message)
             case Written(head):
                 self._numbers[head] = len(self._heads)
@@ -133,55 +154,85 @@ class LeadershipRules:
                 self._streams[link].sent = head
             case Persisted():
                 self._count_copies()
-            case PersistRefused() if self._membership_number == len(self._heads):
-                self.members, self._membership_number = (
-                    self._previous_members,
-                    self._previous_number,
-                )
+            case PersistRefused():
+                number, leases = len(self._heads), self._lease_numbers.items()
+                self._lease_numbers = {holder: one for holder, one in leases if one < number}
+                if self._membership_number == number:
+                    self._use_members(self._previous_members, self._previous_number)
             case MembersChanged(members):  # A single voter also adopts and repairs batches.
-                self.members = members
-            case LeaderTransferRequested() if not self.is_alone:
-                self._transfer_ends_at = own.now + ticks(1.0)
+                self._use_members(members, self._membership_number)
+                self._count_copies()
+            case LeaderTransferRequested(transferee):
+                self._start_transfer(transferee)
+            case MemberChangeRequested(remove_node_id=process.node_id):
+                self._start_transfer(None)
             case MemberChangeRequested():
                 self._removals.add(event.remove_node_id)
+
+    def _start_transfer(self, transferee: NodeId | None) -> None:
+        if not self.is_alone:
+            self._transferee = transferee
+            self._transfer_ends_at = self._process.now + LEADER_TRANSFER_TIMEOUT
 
     def _observe_message(self, link: LinkId, message: Message) -> None:
         stream = self._streams.get(link)
         if isinstance(message, LogReport):
             if stream is None or message.sequence_number >= stream.report_number:
-                stream = self._streams[link] = Stream(message.sequence_number, None)
+                stream = self._streams[link] = Stream(message.sequence_number)
+                stream.is_intact = not message.damage
             stream.required_number = self._own_number if message.has_lost_tail else None
+            stream.required_id = self._process.head.last_id
+        elif isinstance(message, LeaderCheckAck):
+            self._reachable[self._process.peers[link]] = message.reachable_node_ids
         elif isinstance(message, Acknowledgement) and stream and stream.stored:
             stream.stored = message.head
             self._count_copies()
 
     @property
     def _own_number(self) -> int:
-        return self._numbers.get(self._own.head, 0)
+        return self._numbers.get(self._process.head, 0)
 
     def check(self, effect: Effect) -> None:
         match effect:
             case Send(link, message):
                 self._check_message(link, message)
             case StoreCommitId(committed_id) if not self.is_alone:
-                allowed_id = self._heads[self.committed_number].last_id * self.knows_commit_index
-                is_allowed = committed_id <= max(allowed_id, self._checker.committed_id)
+                head = self._heads[self.committed_number]
+                is_counted = self.knows_commit_index and committed_id <= head.last_id
+                is_known = committed_id <= self._checker.committed_id or (
+                    not self._process.trusts_disks and not self.knows_commit_index
+                )
                 rule = "a commit needs a majority for a batch of the leader's epoch"
-                self._require(is_allowed, rule, committed_id, self._matched_streams())
-            case Persist(messages=messages, members=members):
-                is_allowed = self.knows_commit_index or not messages
-                self._require(is_allowed, "entries wait for the epoch's first commit")
-                is_allowed = self._own.now >= self._transfer_ends_at or not (messages or members)
-                self._require(is_allowed, "the log does not grow during a transfer", effect)
-                if members is not None:
-                    self._check_membership(members)
-            case Trim(first_id):
-                self._count_copies()
-                self._own.require_committed_trim(first_id)
+                self._require(is_counted or is_known, rule, committed_id, self._streams)
+            case Persist():
+                self._check_batch(effect)
+            case AnswerConsumer(_, ConsumerState(holder=holder)):
+                is_committed = self._lease_numbers.get(holder, inf) <= self.committed_number
+                self._require(is_committed, "a lease is granted once it is committed", effect)
+
+    def check_committed_members(self, members: Members) -> None:
+        """Check a membership that the core calls committed."""
+        is_committed = members != self.members or self._is_membership_committed
+        self._require(is_committed, "a membership is committed by its own majority", members)
+
+    def _check_batch(self, batch: Persist) -> None:
+        rule = "entries wait for the epoch's first commit"
+        self._require(self.knows_commit_index or not batch.messages, rule)
+        if batch.messages or batch.members:
+            self._grown_at = self._process.now
+            rule = "the log does not grow during a transfer"
+            self._require(self._grown_at >= self._transfer_ends_at, rule, batch)
+        if batch.members is not None:
+            self._check_membership(batch.members)
+        for consumer in filter(None, dict(batch.consumers).values()):
+            self._lease_numbers.setdefault(consumer.holder, len(self._heads))
 
     def _check_message(self, link: LinkId, message: Message) -> None:
-        stream, peer = self._streams.get(link), self._own.peers.get(link)
+        stream, peer = self._streams.get(link), self._process.peers.get(link)
         match message:
+            case Heartbeat(is_voter=True):
+                rule = "a promotion is announced once it is committed"
+                self._require(peer in self._committed_voters, rule, peer)
             case Batches(head=head) if stream:
                 stream.sent = head
                 is_early = self._own_number < self._membership_number <= self._numbers.get(head, 0)
@@ -190,52 +241,81 @@ class LeadershipRules:
                 stream.sent = stream.stored = after
                 self._count_copies()
             case CaughtUp():
-                has_all = self._numbers.get(stream.stored, 0) >= (stream.required_number or 0)
-                is_late = stream.stored and stream.stored.last_id >= self._heads[0].last_id
+                has_entries = stream.stored and stream.stored.last_id >= stream.required_id
+                has_batches = self._numbers.get(stream.stored, 0) >= (stream.required_number or 0)
                 rule = "a node that lost its tail first copies the leader's log"
-                self._require(has_all and (is_late or self._was_alone), rule, stream)
+                self._require(has_entries and has_batches, rule, stream)
                 stream.required_number = None
                 self._count_copies()
             case TimeoutNow():
-                has_all = stream and stream.stored in (self._heads[-1], self._own.head)
-                rule = "the leadership goes to a voter with the whole log"
-                self._require(has_all and peer in self.voters, rule, peer, stream)
-            case Heartbeat(is_voter=True):
-                self._count_copies()
-                is_voter = peer in self._committed_voters
-                self._require(is_voter, "a promotion is announced once it is committed", peer)
+                self._check_transferee(peer, stream)
+
+    def _check_transferee(self, peer: NodeId, stream: Stream | None) -> None:
+        process = self._process
+        is_membership_unsent = self._own_number < self._membership_number
+        last_head = process.head if is_membership_unsent else self._heads[-1]
+        has_whole_log = stream and stream.stored == last_head
+        rule = "the leadership goes to a voter with the whole log"
+        self._require(has_whole_log and peer in self.voters, rule, peer, stream)
+        if process.now >= self._transfer_ends_at:
+            # The leader has started this transfer itself, at some time after its last batch.
+            self._transferee = None
+            self._transfer_ends_at = max(self._grown_at + LEADER_TRANSFER_TIMEOUT, process.now + 1)
+        is_expected = self._transferee in (None, peer)
+        self._require(is_expected, "a transfer has one transferee", self._transferee, peer)
+        self._transferee = peer
 
     def _check_membership(self, new: Members) -> None:
-        own, old = self._own, self.members or Members(0, ())
-        self._count_copies()
+        process, old = self._process, self.members or Members(0, ())
         is_next = new.sequence_number == old.sequence_number + 1 or not (new.nodes or old.nodes)
-        is_next &= new.first_id >= old.first_id and own.node_id in (new.voters or self.voters)
+        is_next &= new.first_id >= old.first_id and process.node_id in (new.voters or self.voters)
         self._require(is_next, "a membership continues the last one", old, new)
-        is_take_over = own.epoch - own.head.epoch >= TAKE_OVER_EPOCH_STEP and len(new.voters) == 1
-        if is_take_over:
-            self._was_alone = True
+        if self._takes_over:
+            self._takes_over, self._was_alone = False, True
+            self._check_take_over(old, new)
         else:
             rule = "a membership change waits for the last one and for the epoch's first commit"
             self._require(self._is_membership_committed, rule, old, new)
             self._check_change(old, new)
         self._previous_members, self._previous_number = self.members, self._membership_number
-        self.members, self._membership_number = new, len(self._heads)
+        self._use_members(new, len(self._heads))
         if len(old.voters) <= 1:
-            self.started_at = self._quorum_heard_at = own.now
+            self.started_at = self._quorum_heard_at = process.now
+
+    def _check_take_over(self, old: Members, new: Members) -> None:
+        url = self._process.node.url
+        keeps_others = all(new.get(one.node_id) for one in old.nodes if one.peer_url != url)
+        rule = "a take-over turns all other members into non-voters"
+        self._require(keeps_others and new.voters == {self._process.node_id}, rule, old, new)
 
     def _check_change(self, old: Members, new: Members) -> None:
         is_single = len(old.voters ^ new.voters) <= 1 or not old.nodes
         self._require(is_single, "one voter changes at a time", old, new)
-        streams, head = self._matched_streams(), self._own.head
         for node in new.voters - self.voters:
-            stream = streams.get(node)
-            is_ready = stream and stream.sent == head
-            if is_ready and old.nodes:
-                is_ready = old.get(node) and stream.stored.epoch == head.epoch
-            self._require(is_ready, "only a learner that has caught up is promoted", node, stream)
+            self._check_promotion(node, old)
         for member in (one for one in old.nodes if new.get(one.node_id) is None):
             is_replaced = any(one.peer_url == member.peer_url for one in new.nodes)
             is_wanted = is_replaced or member.node_id in self._removals
             self._require(is_wanted, "a removal was requested from this leader", member)
-            reachable = new.voters & {self._own.node_id, *self._own.peers.values()}
-            self._require(2 * len(reachable) > len(new.voters), "a removal leaves a majority", new)
+            active = self._active_nodes(self._timeouts.suspected_after)
+            has_majority = 2 * len(new.voters & {self._process.node_id, *active}) > len(new.voters)
+            self._require(has_majority, "a removal leaves an active majority", new, active)
+
+    def _check_promotion(self, node: NodeId, old: Members) -> None:
+        process, stream = self._process, self._matched_streams().get(node)
+        self._require(not process.damage, "a leader with a damaged log adds no voter", node)
+        is_ready = stream and stream.sent == process.head
+        if is_ready and old.nodes:
+            is_ready = old.get(node) and stream.stored.epoch == process.head.epoch
+        self._require(is_ready, "only a non-voter that has caught up is promoted", node, stream)
+        for voter in self._active_nodes(self._timeouts.heartbeat_interval):
+            is_reached = voter == node or node in self._reachable.get(voter, ())
+            is_exempt = old.nodes and voter not in old.voters
+            rule = "all active voters can reach a new voter"
+            self._require(is_reached or is_exempt, rule, voter, node)
+
+    def _active_nodes(self, silence_max: int) -> list[NodeId]:
+        """Return the followers with matched, intact logs that were heard from recently."""
+        since = self._process.now - silence_max
+        streams = self._matched_streams().items()
+        return [node for node, one in streams if one.is_intact and self._heard_at[node] >= since]

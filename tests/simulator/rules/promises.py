@@ -1,16 +1,18 @@
 """Checks that a process stores what it promises, and knows all of it after a restart.
 
 PURE.
+
+A node that forgets a vote can elect a second leader in one epoch. A node that forgets that it has
+lost an acknowledged entry can elect a leader that lacks the entry.
 """
 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from functools import lru_cache
 
 from replog.core.effects import (
     AnswerRead,
-    CloseLink,
     Effect,
     Persist,
     PersistBatches,
@@ -18,214 +20,166 @@ from replog.core.effects import (
     StoreCommitId,
     StoreEpoch,
     StoreLogId,
-    StoreMemberUrls,
     StoreTailLoss,
     Trim,
+    TruncateLog,
 )
-from replog.core.events import (
-    DamageChanged,
-    EpochStored,
-    Event,
-    LinkClosed,
-    LinkId,
-    LinkOpened,
-    LogTruncated,
-    MembersChanged,
-    Persisted,
-    PersistRefused,
-    Received,
-    Ticked,
-)
+from replog.core.events import Event, LinkId, LogTruncated, Received
 from replog.core.messages import (
     Acknowledgement,
-    Batches,
     CaughtUp,
-    Damage,
-    Heartbeat,
     Hello,
     LeaderCheckAck,
     LogReport,
     Message,
-    StreamStart,
+    VoteRequest,
     VoteResponse,
     Welcome,
 )
-from replog.core.types import Head, LogRecency, NodeId, node_id_from_owner
-from tests.simulator.violation import raise_violation
+from replog.core.types import Head, NodeId, node_id_from_owner
+from tests.simulator.rules.process import ObservedProcess
 
-if TYPE_CHECKING:
-    from tests.simulator.shell import SimNode
+_parse_json = lru_cache(16)(json.loads)
 
 
-class Promises:
-    """What a process found on its disk, has stored since, and has heard on its links.
+class PromiseRules:
+    """Compares the messages of one process with its disk, and with those of earlier processes."""
 
-    Attributes:
-        epoch, vote: The latest ones that it has asked its disk to store.
-        known_commit_id: The commit index on its disk, until a leader may have lowered it.
-        peers: The node at the other end of each open link that this process dialled.
-        leader_link: The link whose `Welcome` it accepted last, while that link is open.
-    """
+    def __init__(self, process: ObservedProcess) -> None:
+        self._process, self._require = process, process.require
+        self._promises = process.checker.promises[process.node_id]
+        self._candidates: dict[LinkId, NodeId] = {}
+        if process.trusts_disks and process.node.world.profile.has_failover:
+            self._check_restart()
 
-    def __init__(self, node: SimNode) -> None:
-        directory = node.directory
-        state, log = directory.state, directory.log
-        self.node, self.node_id, self.now = node, state.node_id, node.now
-        self.takes_over = directory.should_apply_one_time_flag("take-over")
-        self.accepts_loss = directory.should_apply_one_time_flag("accept-loss")
-        self.head, self.members = log.last_valid_head, log.latest_membership_record
-        self.epoch, self.vote = max(state.epoch, self.head.epoch), state.epoch_owner
-        self.log_id, self.member_urls = state.log_id, state.members
-        self.known_commit_id, self.highest_membership = log.known_committed, state.list_number
-        self.damage, self._damage_version = log.damage, 0
-        has_damaged_tail = any(damage.last_id is None for damage in log.damage)
-        self.has_lost_tail = bool(state.list_number) and (
-            state.is_loss_unsettled or has_damaged_tail
-        )
-        self.peers: dict[LinkId, NodeId] = {}
-        self.leader_link: LinkId | None = None
-        self.leader_heard_at, self.pending_epoch_writes = self.now, 0
-        self.is_writing = self._is_matched = False
-        self._dialled: set[LinkId] = set()
-        self.welcomed_epochs: dict[LinkId, int] = {}
-
-    @property
-    def voters(self) -> frozenset[NodeId]:
-        return self.members.voters if self.members else frozenset()
-
-    @property
-    def recency(self) -> LogRecency:
-        number = self.members.sequence_number if self.members else 0
-        return LogRecency(self.head.epoch, self.head.last_id, number)
-
-    def is_from_leader(self, link: LinkId) -> bool:
-        return self.welcomed_epochs.get(link) == self.epoch
-
-    def require(self, is_kept: object, rule: str, *details: object) -> None:
-        if not is_kept:
-            raise_violation("Raft", f"{self.node_id} broke the rule that {rule}: {details}")
-
-    def require_durable(self, epoch: int, *owners: NodeId | None) -> None:
-        """Check that a power failure would keep a later epoch, or this one with one of `owners`."""
-        stored = json.loads(dict(self.node.disk.durable_files("/data"))["node.json"].durable)
-        owner = stored["epoch_owner"] and node_id_from_owner(stored["epoch_owner"])
-        is_stored = stored["epoch"] == epoch and (not owners or (owner and owner in owners))
-        rule = "an epoch and a vote are durable before they are used"
-        self.require(is_stored or stored["epoch"] > epoch, rule, epoch, owners, stored)
+    def _check_restart(self) -> None:
+        process, promises = self._process, self._promises
+        knows_epoch = process.epoch >= promises.epoch
+        knows_membership = process.highest_membership >= promises.membership_number
+        promises.has_lost_tail &= not process.accepts_loss
+        knows_loss = process.has_lost_tail or not promises.has_lost_tail
+        rule = "a restarted node knows its epoch, its latest membership number and its lost tail"
+        self._require(knows_epoch and knows_membership and knows_loss, rule, promises)
 
     def observe(self, event: Event | None) -> None:
         match event:
-            case Ticked(now):
-                self.now = now
-            case LinkOpened(link, index) if index is not None:
-                self._dialled.add(link)
-            case Received(link, Hello() as hello) if link in self._dialled:
-                self.peers[link] = hello.node_id
-            case Received(link, Welcome() as welcome) if welcome.epoch >= self.epoch:
-                self.welcomed_epochs[link], self.known_commit_id = welcome.epoch, 0
-            case Received(self.leader_link, StreamStart()):
-                self._is_matched = True
-            case Received(self.leader_link, Heartbeat(step_down_cause="") | Batches()):
-                self.leader_heard_at = self.now
-            case EpochStored():
-                self.pending_epoch_writes -= 1
-            case Persisted(head):
-                self.head, self.is_writing = head, False
-            case PersistRefused():
-                self.is_writing = False
-            case LogTruncated(head, version):
-                self.head = head
-                self._observe_damage((), head, version)
-            case DamageChanged(damage, head, version):
-                self._observe_damage(damage, head, version)
-            case MembersChanged(members):
-                self.members = members
-                self.highest_membership = max(self.highest_membership, self.recency[2])
-            case LinkClosed(link):
-                self._forget(link)
+            case Received(link, VoteRequest(is_pre_vote=False) as request):
+                self._candidates[link] = request.candidate
+            case LogTruncated(head) if self._removes_committed_entries(head):
+                rule = "a lost tail is durably recorded before committed entries are truncated"
+                self._require(self._stored_state["is_loss_unsettled"], rule, head)
+                self._promises.has_lost_tail = True
 
-    def _observe_damage(self, damage: tuple[Damage, ...], head: Head, version: int) -> None:
-        if version < self._damage_version:
-            return
-        is_tail_lost = any(one.last_id is None and one not in self.damage for one in damage)
-        self.has_lost_tail |= is_tail_lost and self.highest_membership > 0
-        if self.damage and (not damage or head.last_id > self.head.last_id):
-            self.head = head
-        self.damage, self._damage_version = damage, version
-
-    def _forget(self, link: LinkId) -> None:
-        self._dialled.discard(link)
-        self.peers.pop(link, None)
-        if link == self.leader_link:
-            self.leader_link, self._is_matched = None, False
-
-    def check(self, effect: Effect, event: Event | None) -> None:
+    def check(self, effect: Effect, event: Event | None, *, is_leader: bool) -> None:
+        process = self._process
         match effect:
             case Send(link, message):
                 self._check_message(link, message)
-            case AnswerRead(has_leader=True) if self.voters:
-                is_member = self.members.get(self.node_id)
-                self.require(is_member, "only a member vouches for a read", self.members)
-            case CloseLink(link):
-                self._forget(link)
+            case AnswerRead(has_leader=True) if process.voters:
+                is_member = process.members.get(process.node_id)
+                self._require(is_member, "only a member reports a live master", process.members)
             case Persist(epoch=epoch):
-                self.require_durable(epoch, self.node_id)
-                self.is_writing = True
-            case PersistBatches(batches) if not self.node.is_leading:
-                is_current = all(one.epoch == self.epoch for one in batches)
-                self.require(is_current, "only the current leader extends a log", self.epoch)
-                self.is_writing = True
-            case StoreEpoch(epoch, owner):
-                self.require(epoch >= self.epoch, "the epoch never falls", self.epoch, effect)
-                self.epoch, self.vote = epoch, owner
-                self.pending_epoch_writes += 1
-            case StoreLogId(log_id):
-                self.require(self.log_id is None, "a log keeps its id", self.log_id, effect)
-                self.log_id = log_id
-            case StoreMemberUrls(urls):
-                self.member_urls = urls
-            case StoreTailLoss(is_resolved) if self.node.core.single_voter is None:
-                is_told = event == Received(self.leader_link, CaughtUp(self.epoch))
-                rule = "a lost tail counts until the node has caught up or is elected"
-                self.require(not is_resolved or is_told or self.node.is_leading, rule, event)
-                self.has_lost_tail = not is_resolved and (self.highest_membership > 0)
-            case Trim() | StoreCommitId() if not (self.node.is_leading or type(event) is Ticked):
-                self.require(self._is_matched, "a follower first matches its log", effect)
-                if isinstance(effect, Trim):
-                    self.require_committed_trim(effect.first_id)
+                self._require_durable(epoch, process.vote)
+                self._require_own_epoch()
+            case PersistBatches(batches) if not is_leader:
+                is_current = all(one.epoch == process.epoch for one in batches)
+                self._require(is_current, "only the current leader extends a log", process.epoch)
+            case StoreEpoch(epoch):
+                self._require(epoch >= process.epoch, "the epoch never falls", effect)
+            case StoreLogId():
+                self._require(process.log_id is None, "a log keeps its id", process.log_id, effect)
+            case StoreTailLoss(is_resolved=True):
+                has_caught_up = event == Received(process.leader_link, CaughtUp(process.epoch))
+                rule = "a lost tail is recorded until the node has caught up or is elected"
+                self._require(has_caught_up or is_leader, rule, event)
+                self._promises.has_lost_tail = False
+            case TruncateLog(to, is_uncommitted=True):
+                rule = "committed entries are not quarantined as uncommitted"
+                self._require(not self._removes_committed_entries(to), rule, effect)
+            case StoreCommitId(committed_id) if not is_leader:
+                rule = "a follower commits only what it has matched with the leader's log"
+                self._require(committed_id <= (process.match_id or 0), rule, effect)
+            case Trim(first_id):
+                is_matched = is_leader or process.match_id is not None
+                self._require(is_matched, "a follower matches its log before it trims", effect)
+                is_committed = first_id <= process.checker.committed_first_id
+                rule = "a trim waits for its commit"
+                self._require(is_committed or not process.trusts_disks, rule, effect)
 
-    def require_committed_trim(self, first_id: int) -> None:
-        committed = self.node.world.checker.committed_first_id
-        self.require(first_id <= committed, "a trim waits for its commit", first_id, committed)
+    def _removes_committed_entries(self, to: Head) -> bool:
+        """Whether truncating would cost a follower entries that may have counted for a commit."""
+        process = self._process
+        if not process.has_had_voters or process.node.is_leading or not process.trusts_disks:
+            return False
+        retained_id = process.checker.nodes[process.node.name].retained_id
+        return retained_id > max(to.last_id, process.checker.trimmed_id)
 
     def _check_message(self, link: LinkId, message: Message) -> None:
+        process = self._process
         match message:
+            case Acknowledgement() | LogReport():
+                self._require_current_leader(link, message)
+                self._check_report(message)
+            case LeaderCheckAck():
+                self._require_current_leader(link, message)
             case Hello():
-                told = message.log_id, message.epoch, message.epoch_owner, message.member_urls
-                stored = self.log_id, self.epoch, self.vote, self.member_urls
-                is_same = told == stored and message.committed_id >= self.known_commit_id
-                self.require(is_same, "a node knows what it has stored", stored, message)
+                sent = message.log_id, message.epoch, message.epoch_owner, message.member_urls
+                stored = process.log_id, process.epoch, process.vote, process.member_urls
+                is_accurate = sent == stored and message.committed_id >= process.known_commit_id
+                self._require(is_accurate, "a node knows what it has stored", stored, message)
             case Welcome():
-                self.require_durable(message.epoch, self.node_id)
-            case Acknowledgement() | LogReport() | LeaderCheckAck():
-                rule = "only the current leader is answered"
-                self.require(self.is_from_leader(link), rule, self.epoch, message)
+                self._require_durable(message.epoch, process.vote)
+                self._require_own_epoch()
+            case VoteRequest(is_pre_vote=False):
+                self._check_vote(message.epoch, message.candidate)
+            case VoteResponse(is_granted=True, is_pre_vote=False):
+                self._check_vote(message.epoch, self._candidates[link])
+
+    def _require_own_epoch(self) -> None:
+        process = self._process
+        is_owner = node_id_from_owner(process.vote) == process.node_id
+        self._require(is_owner, "a leader has stored its own vote", process.vote)
+
+    def _require_current_leader(self, link: LinkId, message: Message) -> None:
+        rule = "only the current leader is answered"
+        self._require(self._process.is_from_leader(link), rule, self._process.epoch, message)
+
+    def _check_vote(self, epoch: int, candidate: NodeId) -> None:
+        """Check a vote that is sent. The winner's `Welcome` replaces the stored vote."""
+        process = self._process
+        winner = process.checker.epoch_winners.get(epoch)
+        self._require_durable(epoch, candidate, winner or candidate)
+        first = self._promises.votes.setdefault(epoch, candidate)
+        is_only_vote = candidate in (first, winner) or not process.trusts_disks
+        self._require(is_only_vote, "a node votes once in an epoch", epoch, first, candidate)
+
+    def _check_report(self, message: Acknowledgement | LogReport) -> None:
+        process, head = self._process, message.head
         if isinstance(message, LogReport):
-            self.require_durable(self.epoch)
-            self.require_tail_reported(message)
-            self.require(not self.is_writing, "a report names the end of the log", message)
-            self.leader_link, self._is_matched = link, False
-        if isinstance(message, Acknowledgement | LogReport):
-            self._check_stored(message)
-
-    def require_tail_reported(self, message: LogReport | VoteResponse) -> None:
-        is_same = message.has_lost_tail == self.has_lost_tail
-        self.require(is_same, "a node reports whether it has lost its tail", message)
-
-    def _check_stored(self, message: Acknowledgement | LogReport) -> None:
-        checker, head = self.node.world.checker, message.head
-        checker.check_disk(self.node.name)
-        record = checker.nodes[self.node.name]
+            self._require_durable(process.epoch)
+            rule = "a node reports whether it has lost its tail"
+            self._require(message.has_lost_tail == process.has_lost_tail, rule, message)
+            self._require(not process.is_writing, "a report waits for pending writes", message)
+        if not process.trusts_disks:
+            return
+        process.checker.check_disk(process.node.name)
+        record, promises = process.checker.nodes[process.node.name], self._promises
         is_stored = head.hash in record.view.hashes or head.last_id <= record.view.missing_id
         rule = "a follower reports only durable batches"
-        self.require(is_stored or record.is_corrupt, rule, message)
+        self._require(is_stored or record.is_corrupt, rule, message)
+        promises.membership_number = process.membership_number
+
+    @property
+    def _stored_state(self) -> dict:
+        files = dict(self._process.node.disk.durable_files("/data"))
+        return _parse_json(bytes(files["node.json"].durable))
+
+    def _require_durable(self, epoch: int, *owners: NodeId) -> None:
+        """Check that a power failure would keep a later epoch, or this one with one of `owners`."""
+        if not self._process.trusts_disks:
+            return
+        stored = self._stored_state
+        is_stored = stored["epoch"] == epoch and (not owners or stored["epoch_owner"] in owners)
+        rule = "an epoch and a vote are durable before they are used"
+        self._require(is_stored or stored["epoch"] > epoch, rule, epoch, owners, stored)
+        self._promises.epoch = max(self._promises.epoch, epoch)

@@ -1,29 +1,47 @@
-"""Checks that a response which vouches for freshness has a later confirmation (Raft, section 6.4).
+"""Checks that a response which claims to be fresh has a later confirmation (Raft, section 6.4).
 
 PURE.
+
+Without one, a leader that was replaced without noticing would respond from its stale log.
 """
 
 from __future__ import annotations
 
-from replog.core.effects import AnswerAppend, AnswerRead, Effect, RefusalReason, Refused, Send
+from collections.abc import Hashable
+from dataclasses import dataclass
+
+from replog.core.consumers import Denied
+from replog.core.effects import (
+    AnswerAppend,
+    AnswerConsumer,
+    AnswerRead,
+    Effect,
+    RefusalReason,
+    Refused,
+    Send,
+)
 from replog.core.events import (
     AckWaitRequested,
     AppendRequested,
     AppendsRequested,
+    ConsumerRequested,
     Event,
+    LinkId,
     ReadRequested,
     Received,
+    RequestId,
 )
 from replog.core.messages import (
     Heartbeat,
     LeaderCheck,
     LeaderCheckAck,
+    Message,
     ReadIndexRequest,
     ReadIndexResponse,
 )
-from replog.core.types import NodeId
+from replog.core.types import EntryId, NodeId
 from tests.simulator.rules.leadership import LeadershipRules
-from tests.simulator.rules.promises import Promises
+from tests.simulator.rules.process import ObservedProcess
 
 FINAL_REFUSALS = {
     RefusalReason.PRECONDITION_FAILED,
@@ -32,43 +50,78 @@ FINAL_REFUSALS = {
 }
 
 
+@dataclass(frozen=True, slots=True)
+class Arrival:
+    """The step at which a request arrived, and the last id that was committed by then."""
+
+    step: int
+    committed_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class EchoRequest:
+    """A follower's heartbeat, whose tick the leader echoes once its leadership is confirmed."""
+
+    link: LinkId
+    tick: int
+
+
 class ReadRules:
     """The requests of one process that need a confirmation. Time is counted in its steps."""
 
-    def __init__(self, promises: Promises) -> None:
-        self._own = promises
-        self._ticks = [promises.now]
+    def __init__(self, process: ObservedProcess) -> None:
+        self._process, self._require = process, process.require
+        self._ticks = [process.now]
         """The process's clock at each step."""
-        self._arrived_at: dict[object, int] = {}
-        self._asked_at: dict[object, int] = {}
-        """When each leader check or read index request was first sent."""
+        self._arrivals: dict[Hashable, Arrival] = {}
+        self._linearizable_reads: set[RequestId] = set()
+        self._sent_at: dict[Hashable, int] = {}
+        """The step at which each leader check or read index request was first sent."""
         self._confirmed_by: dict[NodeId, int] = {}
         self._confirmed_at = 0
-        """When the latest question was asked that a majority, or the leader, has answered."""
+        """The start of the latest leader check that a majority has confirmed."""
+        self._read_indexes: dict[EntryId, int] = {}
+        """For each read index that a leader has returned, the step of the latest such request."""
+        self._commit_ticks: dict[EntryId, int] = {}
+        """For each commit index that a leader has reported, the latest tick at which it held."""
 
     @property
     def _step(self) -> int:
         return len(self._ticks) - 1
 
     def observe(self, event: Event | None, leadership: LeadershipRules | None) -> None:
-        self._ticks.append(self._own.now)
+        self._ticks.append(self._process.now)
         match event:
-            case ReadRequested(is_linearizable=True) | AppendRequested() | AckWaitRequested():
-                self._arrived_at[event.request] = self._step
+            case Received(link, message):
+                self._observe_message(link, message)
+            case ReadRequested() | AppendRequested() | AckWaitRequested() | ConsumerRequested():
+                self._record_arrival(event.request)
+                if isinstance(event, ReadRequested) and event.is_linearizable:
+                    self._linearizable_reads.add(event.request)
             case AppendsRequested(appends):
-                self._arrived_at |= {append.request: self._step for append in appends}
-            case Received(link, ReadIndexRequest(epoch, number)):
-                self._arrived_at.setdefault((link, epoch, number), self._step)
-            case Received(link, Heartbeat(follower_tick=tick)) if tick:
-                self._arrived_at.setdefault((link, tick), self._step)
-            case Received(link, LeaderCheckAck(epoch, number)) if link in self._own.peers:
-                peer, asked_at = self._own.peers[link], self._asked_at.get((epoch, number), 0)
-                self._confirmed_by[peer] = max(self._confirmed_by.get(peer, 0), asked_at)
-            case Received(link, ReadIndexResponse(epoch, number, index)) if index is not None:
-                asked_at = self._asked_at.get((link, epoch, number), 0)
-                self._confirmed_at = max(self._confirmed_at, asked_at)
+                for append in appends:
+                    self._record_arrival(append.request)
         if leadership is not None:
             self._count_confirmations(leadership)
+
+    def _record_arrival(self, request: Hashable) -> None:
+        self._arrivals.setdefault(request, Arrival(self._step, self._process.checker.committed_id))
+
+    def _observe_message(self, link: LinkId, message: Message) -> None:
+        match message:
+            case Heartbeat(follower_tick=tick) if tick and link in self._process.peers:
+                self._record_arrival(EchoRequest(link, tick))
+            case Heartbeat(follower_tick=tick) if tick:
+                _raise_to(self._commit_ticks, message.committed_id, tick)
+            case LeaderCheckAck(epoch, number) if link in self._process.peers:
+                sent_at = self._sent_at.get(LeaderCheck(epoch, number), 0)
+                _raise_to(self._confirmed_by, self._process.peers[link], sent_at)
+            case ReadIndexRequest():
+                self._record_arrival((link, message))
+            case ReadIndexResponse(epoch, number, index) if index is not None:
+                sent_at = self._sent_at[link, ReadIndexRequest(epoch, number)]
+                _raise_to(self._read_indexes, index, sent_at)
+                _raise_to(self._commit_ticks, index, self._ticks[sent_at])
 
     def _count_confirmations(self, leadership: LeadershipRules) -> None:
         confirmed_at = leadership.majority_value(self._confirmed_by, own=self._step)
@@ -76,31 +129,74 @@ class ReadRules:
 
     def check(self, effect: Effect, leadership: LeadershipRules | None) -> None:
         match effect:
-            case Send(_, LeaderCheck(epoch, number)):
-                self._asked_at.setdefault((epoch, number), self._step)
-            case Send(link, ReadIndexRequest(epoch, number)):
-                self._asked_at.setdefault((link, epoch, number), self._step)
-            case Send(link, ReadIndexResponse(epoch, number, index)) if index is not None:
-                self._check_confirmed((link, epoch, number), effect, leadership)
-            case Send(link, Heartbeat(follower_tick=tick)) if tick and leadership is not None:
-                self._check_confirmed((link, tick), effect, leadership)
-            case AnswerRead(request, is_fresh_enough=True) if not self._own.node.is_stopping:
-                if not effect.has_leader:  # The read arrived while the node was a follower.
-                    leadership = None
-                self._check_confirmed(request, effect, leadership)
-                if leadership is not None and not leadership.is_alone:
-                    confirmed_at = max(self._ticks[self._confirmed_at], leadership.started_at)
-                    is_true = effect.lag >= self._own.now - confirmed_at
-                    self._own.require(is_true, "lag counts from the start of a check", effect)
+            case Send(link, message):
+                self._check_message(link, message, leadership)
+            case AnswerRead(is_fresh_enough=True) if not self._process.node.is_stopping:
+                # A read without a leader arrived while this node was still a follower.
+                if leadership is not None and effect.has_leader:
+                    self._check_leader_read(effect, leadership)
+                else:
+                    self._check_follower_read(effect)
             case AnswerAppend(request, Refused(reason)) if reason in FINAL_REFUSALS:
                 self._check_confirmed(request, effect, leadership)
+            case AnswerConsumer(request, Denied()):
+                self._check_confirmed(request, effect, leadership)
+
+    def _check_message(
+        self, link: LinkId, message: Message, leadership: LeadershipRules | None
+    ) -> None:
+        match message:
+            case Heartbeat(follower_tick=tick) if tick and leadership is not None:
+                self._check_confirmed(EchoRequest(link, tick), message, leadership)
+            case LeaderCheck(epoch, number):
+                self._sent_at.setdefault(LeaderCheck(epoch, number), self._step)
+            case ReadIndexRequest():
+                self._sent_at.setdefault((link, message), self._step)
+            case ReadIndexResponse(epoch, number, index) if index is not None:
+                request = link, ReadIndexRequest(epoch, number)
+                self._check_confirmed(request, message, leadership)
+                is_complete = index >= self._arrivals[request].committed_id or leadership.is_alone
+                self._require(is_complete, "a read index covers every earlier commit", message)
+
+    def _check_leader_read(self, answer: AnswerRead, leadership: LeadershipRules) -> None:
+        self._require_first_commit(answer, leadership)
+        if answer.request in self._linearizable_reads:
+            self._check_confirmed(answer.request, answer, leadership)
+        if not leadership.is_alone:
+            self._count_confirmations(leadership)
+            confirmed_at = max(self._ticks[self._confirmed_at], leadership.started_at)
+            rule = "a leader's lag counts from the start of its last confirmed check"
+            self._require(answer.lag >= self._process.now - confirmed_at, rule, answer)
+
+    def _check_follower_read(self, answer: AnswerRead) -> None:
+        def latest_visible(times: dict[EntryId, int]) -> int:
+            return max((at for one, at in times.items() if one <= answer.committed_id), default=-1)
+
+        if answer.request in self._linearizable_reads:
+            is_fresh = latest_visible(self._read_indexes) >= self._arrivals[answer.request].step
+            rule = "a follower's linearizable read reaches a read index that it requested later"
+            self._require(is_fresh, rule, answer)
+        if answer.lag is not None and answer.has_leader:
+            lag_min = self._process.now - latest_visible(self._commit_ticks)
+            rule = (
+                "a follower's lag counts from when it asked for a commit index that it has reached"
+            )
+            self._require(answer.lag >= lag_min, rule, answer, lag_min)
+
+    def _require_first_commit(self, response: object, leadership: LeadershipRules) -> None:
+        rule = "a new leader responds only after its first commit"
+        self._require(leadership.knows_commit_index, rule, response)
 
     def _check_confirmed(
-        self, request: object, response: Effect, leadership: LeadershipRules | None
+        self, request: Hashable, response: object, leadership: LeadershipRules | None
     ) -> None:
         if leadership is not None:
             self._count_confirmations(leadership)
-            rule = "a new leader responds only after its first commit"
-            self._own.require(leadership.knows_commit_index, rule, response)
-        is_confirmed = self._confirmed_at >= self._arrived_at.get(request, 0)
-        self._own.require(is_confirmed, "a confirmation is newer than its request", response)
+            self._require_first_commit(response, leadership)
+        arrival = self._arrivals.get(request)
+        is_confirmed = arrival is not None and self._confirmed_at >= arrival.step
+        self._require(is_confirmed, "a confirmation is newer than its request", response, arrival)
+
+
+def _raise_to(values: dict, key: Hashable, value: int) -> None:
+    values[key] = max(values.get(key, 0), value)

@@ -1,9 +1,10 @@
-"""The faults of histories that are about elections.
+"""The faults of election histories.
 
 PURE.
 
 A fault at a random time rarely hits the few milliseconds in which a rule matters. These histories
-therefore also *ambush* a node right after it has voted, won or changed the membership.
+therefore also have *targeted faults*, which hit a node right after a *trigger*: for example, after
+it has voted, won or changed the membership.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from replog.core.events import LeaderTransferRequested, LinkOpened, Received
 from replog.core.messages import (
     CaughtUp,
     LeaderCheck,
+    LogReport,
     StreamStart,
     TimeoutNow,
     VoteRequest,
@@ -31,14 +33,34 @@ if TYPE_CHECKING:
     from tests.simulator.world import World
 
 
-def ambush(world: World, node: SimNode, effects: list[Effect]) -> None:
+def prepare(world: World) -> None:
+    """Prolong the states that otherwise last only moments: a bootstrap, or having non-voters.
+
+    A node gets no vote while some voter cannot reach it.
+    """
+    network, founders = world.network, world.membership.nodes
+    if not world.profile.starts_after_bootstrap:
+        network.sever(founders[1].name, founders[2].name)
+        world.clock.after(_duration(world) + seconds(1.0), network.severed.clear)
+    elif world.random.random() < 0.5:
+        spares = [node for node in world.nodes if node not in founders]
+        for spare in spares:
+            world.count("lasting non-voter")
+            network.sever(spare.name, founders[-1].name)
+            world.membership.add()
+            world.run_for(seconds(0.2))
+
+
+def inject_targeted_fault(world: World, node: SimNode, effects: list[Effect]) -> None:
     """Sometimes follow a step with a fault, and with requests that arrive during that fault."""
-    rates, random = world.profile.ambush_rates, world.random
-    for moment in map(_moment, effects):
-        if moment in rates and random.random() < rates[moment]:
-            world.count(f"ambush: {moment}")
-            world.clock.after(0, partial(_act_unless_over, random.choice(AMBUSHES), world, node))
-            for action in (send_requests, send_requests, send_stray_messages):
+    rates, random = world.profile.targeted_fault_rates, world.random
+    for trigger in map(_trigger, effects):
+        if trigger in rates and random.random() < rates[trigger]:
+            world.count(f"targeted fault: {trigger}")
+            world.clock.after(
+                0, partial(_act_unless_over, random.choice(TARGETED_FAULTS), world, node)
+            )
+            for action in (send_requests, send_requests, imitate_former_members):
                 delay = random.randint(0, 500)
                 world.clock.after(delay, partial(_act_unless_over, action, world, node))
             return
@@ -50,7 +72,7 @@ def _act_unless_over(action, world: World, node: SimNode) -> None:
         action(world, node)
 
 
-def _moment(effect: Effect) -> str | None:
+def _trigger(effect: Effect) -> str | None:
     match effect:
         case StoreEpoch():
             return "epoch"
@@ -58,6 +80,8 @@ def _moment(effect: Effect) -> str | None:
             return "vote"
         case Send(_, TimeoutNow()):
             return "transfer"
+        case Send(_, LogReport()):
+            return "report"
         case Send(_, StreamStart()):
             return "rejoin"
         case Persist(messages=(), members=members):
@@ -102,9 +126,13 @@ def hang_other_disks(world: World, node: SimNode) -> None:
 
 
 def cut_off(world: World, node: SimNode) -> None:
-    """Break a node's links. A master goes on to store entries that no other node has."""
-    duration = _duration(world)
-    for other in _others(world, node):
+    """Break a node's links. A master goes on to store entries that no other voter has."""
+    duration, voters = _duration(world), world.membership.voters
+    if world.random.random() < 0.7:
+        others = [other for other in voters if other is not node]
+    else:
+        others = _others(world, node)
+    for other in others:
         world.network.cut(node, other)
         world.network.pause_for(duration, node.name, other.name)
         world.network.pause_for(duration, other.name, node.name)
@@ -135,7 +163,7 @@ def send_requests(world: World, node: SimNode) -> None:
             world.clients.append(concern="majority", expect=0, node=node)
 
 
-def send_stray_messages(world: World, node: SimNode) -> None:
+def imitate_former_members(world: World, node: SimNode) -> None:
     """Imitate former members that still campaign or lead, with logs that resemble the node's.
 
     They never collect their votes. So they are harmless, whatever they claim.
@@ -145,14 +173,15 @@ def send_stray_messages(world: World, node: SimNode) -> None:
         if node.core is None or node.is_suspended or len(node.core.voters) < 2:
             return
         head, members = node.core.state.durable_head, node.core.members
-        own = head.epoch, head.last_id, members.sequence_number
-        recency = LogRecency(*(max(0, one + random.choice((-1, 0, 0, 1))) for one in own))
-        epoch = node.core.epoch + random.choice((-1, 0, 0, 0, 0, 0, 0, 1 - node.is_leading))
-        stray, log_id = f"stray/{number}", node.core.state.log_id
+        fields = head.epoch, head.last_id, members.sequence_number
+        recency = LogRecency(*(max(0, one + random.choice((-1, 0, 0, 1))) for one in fields))
+        step_max = 0 if node.is_leading else 1  # A higher epoch would depose a master.
+        epoch = node.core.epoch + random.choice((-1, 0, 0, 0, 0, 0, 0, step_max))
+        former, log_id = f"former/{number}", node.core.state.log_id
         messages = (
-            VoteRequest(epoch, stray, recency, is_pre_vote=False),
-            VoteRequest(epoch + 1, stray, recency, is_pre_vote=True),
-            Welcome(log_id, stray, node.core.epoch - 1, "http://stray", ()),
+            VoteRequest(epoch, former, recency, is_pre_vote=False),
+            VoteRequest(epoch + 1, former, recency, is_pre_vote=True),
+            Welcome(log_id, former, node.core.epoch - 1, "http://former", ()),
             *(TimeoutNow(epoch), CaughtUp(epoch), LeaderCheck(epoch, 1)),
         )
         [message] = random.choices(messages, (6, 6, 1, 1, 1, 1))
@@ -161,7 +190,7 @@ def send_stray_messages(world: World, node: SimNode) -> None:
         node.after(0, partial(node.deliver, Received(link, message)))
 
 
-AMBUSHES = (
+TARGETED_FAULTS = (
     restart_at_once,
     delay_messages,
     hang_disk,
@@ -175,6 +204,6 @@ HANDLERS = {
     "hang disk": hang_disk,
     "start rival campaigns": start_rival_campaigns,
     "send requests": send_requests,
-    "send stray messages": send_stray_messages,
+    "imitate former members": imitate_former_members,
     "kill the master": lambda world, node: restart_at_once(world, world.master),
 }

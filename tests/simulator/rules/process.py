@@ -1,0 +1,188 @@
+"""The state of a process, as its disk, its events and its effects show it.
+
+PURE.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from replog.core.effects import (
+    CloseLink,
+    Effect,
+    Persist,
+    PersistBatches,
+    Send,
+    StoreEpoch,
+    StoreLogId,
+    StoreMemberUrls,
+    StoreTailLoss,
+)
+from replog.core.events import (
+    DamageChanged,
+    EpochStored,
+    Event,
+    LinkClosed,
+    LinkId,
+    LinkOpened,
+    LogTruncated,
+    MembersChanged,
+    Persisted,
+    PersistRefused,
+    Received,
+    Ticked,
+)
+from replog.core.membership import Members
+from replog.core.messages import (
+    Acknowledgement,
+    Batches,
+    CommitUpdate,
+    Damage,
+    Heartbeat,
+    Hello,
+    LeaderCheck,
+    LogReport,
+    Message,
+    StreamStart,
+    Welcome,
+)
+from replog.core.types import EntryId, Head, LogRecency, NodeId
+from tests.simulator.violation import raise_violation
+
+if TYPE_CHECKING:
+    from tests.simulator.shell import SimNode
+
+
+class ObservedProcess:
+    """What a process found on its disk, has stored since, and has heard on its links.
+
+    Attributes:
+        epoch, vote: The latest ones that it has asked its disk to store.
+        known_commit_id: The commit index on its disk, until a leader may have lowered it.
+        peers: The node at the other end of each open link that this process dialled.
+        leader_link: The link whose `Welcome` it accepted last, while that link is open.
+        match_id: The last id that it has matched with the leader's log on that link, if any.
+        trusts_disks: False in uncapped histories, whose disks may lose what they have synced.
+    """
+
+    def __init__(self, node: SimNode) -> None:
+        directory = node.directory
+        state, log = directory.state, directory.log
+        self.node, self.node_id, self.now = node, state.node_id, node.now
+        self.checker, self.trusts_disks = node.world.checker, node.world.profile.is_capped
+        self.takes_over = directory.should_apply_one_time_flag("take-over")
+        self.accepts_loss = directory.should_apply_one_time_flag("accept-loss")
+        self.head, self.highest_membership = log.last_valid_head, state.list_number
+        self._set_members(log.latest_membership_record)
+        self.epoch, self.vote = max(state.epoch, self.head.epoch), state.epoch_owner
+        self.log_id, self.member_urls = state.log_id, state.members
+        self.known_commit_id = log.known_committed
+        self.damage, self._damage_version = log.damage, 0
+        has_damaged_tail = any(damage.last_id is None for damage in log.damage)
+        self.has_lost_tail = self.has_had_voters and (state.is_loss_unsettled or has_damaged_tail)
+        self.peers: dict[LinkId, NodeId] = {}
+        self.leader_link: LinkId | None = None
+        self.match_id: EntryId | None = None
+        self.leader_heard_at, self.pending_epoch_writes = self.now, 0
+        self.is_writing = False
+        self.dialled_links: set[LinkId] = set()
+        self.welcomed_epochs: dict[LinkId, int] = {}
+
+    @property
+    def has_had_voters(self) -> bool:
+        return self.highest_membership > 0
+
+    @property
+    def recency(self) -> LogRecency:
+        return LogRecency(self.head.epoch, self.head.last_id, self.membership_number)
+
+    def is_from_leader(self, link: LinkId) -> bool:
+        return self.welcomed_epochs.get(link) == self.epoch
+
+    def require(self, condition: object, rule: str, *details: object) -> None:
+        if not condition:
+            raise_violation("Raft", f"{self.node_id} broke the rule that {rule}: {details}")
+
+    def observe(self, event: Event | None) -> None:
+        match event:
+            case Ticked(now):
+                self.now = now
+            case Received(link, message):
+                self._observe_message(link, message)
+            case LinkOpened(link, index) if index is not None:
+                self.dialled_links.add(link)
+            case EpochStored():
+                self.pending_epoch_writes -= 1
+            case Persisted(head):
+                self.head, self.is_writing = head, False
+            case PersistRefused():
+                self.is_writing = False
+            case LogTruncated(head, version):
+                self.head, self.match_id = head, self.match_id and min(self.match_id, head.last_id)
+                self._observe_damage((), head, version)
+            case DamageChanged(damage, head, version):
+                if damage != self.damage and version >= self._damage_version:
+                    self.match_id = None
+                self._observe_damage(damage, head, version)
+            case MembersChanged(members):
+                self._set_members(members)
+            case LinkClosed(link):
+                self._forget(link)
+
+    def _observe_message(self, link: LinkId, message: Message) -> None:
+        match message:
+            case Heartbeat(step_down_cause="") | LeaderCheck() | Batches() | CommitUpdate():
+                if link == self.leader_link:
+                    self.leader_heard_at = self.now
+            case Hello() if link in self.dialled_links:
+                self.peers[link] = message.node_id
+            case Welcome() if message.epoch >= self.epoch:
+                self.welcomed_epochs[link], self.known_commit_id = message.epoch, 0
+                if link == self.leader_link:
+                    self.match_id = None
+            case StreamStart(after) if link == self.leader_link:
+                self.match_id = max(self.match_id or 0, after.last_id)
+
+    def _set_members(self, members: Members | None) -> None:
+        self.members, self.voters = members, members.voters if members else frozenset()
+        self.membership_number = members.sequence_number if members else 0
+        self.highest_membership = max(self.highest_membership, self.membership_number)
+
+    def _observe_damage(self, damage: tuple[Damage, ...], head: Head, version: int) -> None:
+        if version < self._damage_version:
+            return
+        is_tail_lost = any(one.last_id is None and one not in self.damage for one in damage)
+        self.has_lost_tail |= is_tail_lost and self.has_had_voters
+        if self.damage and (not damage or head.last_id > self.head.last_id):
+            self.head = head
+        self.damage, self._damage_version = damage, version
+
+    def _forget(self, link: LinkId) -> None:
+        self.dialled_links.discard(link)
+        self.peers.pop(link, None)
+        if link == self.leader_link:
+            self.leader_link = self.match_id = None
+
+    def record(self, effect: Effect) -> None:
+        """Apply an effect, after the rules have checked it."""
+        match effect:
+            case Send(link, message):
+                if type(message) is LogReport:
+                    self.leader_link = link
+                elif type(message) is Acknowledgement and self.match_id is not None:
+                    self.match_id = message.head.last_id
+            case CloseLink(link):
+                self._forget(link)
+            case Persist():
+                self.is_writing = True
+            case PersistBatches() if not self.node.is_leading:
+                self.is_writing = True
+            case StoreEpoch(epoch, owner):
+                self.epoch, self.vote = epoch, owner
+                self.pending_epoch_writes += 1
+            case StoreLogId(log_id):
+                self.log_id = log_id
+            case StoreMemberUrls(urls):
+                self.member_urls = urls
+            case StoreTailLoss(is_resolved) if self.node.core.single_voter is None:
+                self.has_lost_tail = not is_resolved and self.has_had_voters
