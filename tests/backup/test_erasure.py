@@ -97,7 +97,7 @@ def test_leaves_survive_two_erasures_and_a_restore(salt, count):
     expected = [erased_leaf(leaf) if b"secret" in leaf else leaf for leaf in before]
     assert leaves(disk) == expected
     assert [*map(leaf_hash, expected)] == [sha256(b"\0" + leaf).digest() for leaf in before]
-    served, _ = log.lines_for_ids("*", [2, 3, 4, 5], MERKLE_LEAF_FIELDS)
+    served, _ = log.metadata.lines("*", [2, 3, 4, 5], MERKLE_LEAF_FIELDS)
     assert served.splitlines() == expected[1:5]
     assert read(log, 4, 4) == b'{"id":4,"message":%b}\n' % ERASED_MESSAGE
     traces = ["secret", SALT.hex(), *(json.loads(before[n]).get("salt", "secret") for n in (1, 3))]

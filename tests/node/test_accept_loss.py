@@ -115,7 +115,7 @@ def test_accepted_loss_leaves_no_corruption_in_any_segment(
     last_inode = max((tmp_path / "segments").iterdir()).stat().st_ino
     with closing(opened(tmp_path, accept_loss=True)) as directory:
         log = directory.log
-        log.reverify(range(1, 12))
+        log.scrubber.reverify(range(1, 12))
         assert (log.first_id, log.head.last_id, log.damage) == (first_id, last_id, ())
     kept = max((tmp_path / "quarantine").iterdir())
     assert kept.stat().st_ino == last_inode, "a copy of a long tail may not fit on the disk"
@@ -132,7 +132,7 @@ def test_start_after_a_refused_take_over_scrubs_the_corrupt_segment_first(tmp_pa
     write_sealed_segments(tmp_path, 8)
     opened(tmp_path, take_over=True).close()
     with closing(opened(tmp_path)) as directory:
-        assert directory.log.scrub_next().first_id == 8
+        assert directory.log.scrubber.scrub_next().first_id == 8
 
 
 def test_trim_of_one_corrupt_segment_keeps_the_damage_in_a_later_one(tmp_path):

@@ -151,7 +151,7 @@ async def test_damage_is_repaired_after_the_reader_that_found_it_disconnects(nod
     await appended(master, "one", "two", "three")
     node = nodes.running[who]
     flip_bit(node, offset_of(node, b'"two"') + 2)
-    node.node._disk_log.reverify([EntryId(2)])
+    node.node._disk_log.scrubber.reverify([EntryId(2)])
     assert node.node._disk_log.damage
     await wait_until_identical(master, s1, s2)
 
@@ -167,7 +167,7 @@ async def test_head_lookup_in_a_damaged_range_reports_the_damage_first(nodes):
     messages = []
     node._executor._handle = messages.append
     flip_bit(master, offset_of(master, b'"two"') + 2)
-    node._disk_log.reverify([EntryId(2)])
+    node._disk_log.scrubber.reverify([EntryId(2)])
     node._executor.perform(FindHeads(LinkId(1), (heads[1],)))
     await until(lambda: len(messages) > 1, "the lookup has finished")
     found, looked_up = messages

@@ -35,6 +35,7 @@ from replog.node.disk.directory import open_directory
 from replog.node.disk.disk_jobs import ProbeDisk
 from replog.node.disk.disk_worker import INLINE_WRITE_BYTES_MAX, DiskWorker
 from replog.node.monitoring.status import Role
+from replog.storage.repairer import Repairer
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S
@@ -183,7 +184,7 @@ async def test_inline_write_that_cannot_be_rolled_back_stops_the_node(bench):
 
 
 async def test_batches_that_do_not_continue_the_log_are_refused_and_reported(bench):
-    batches = bench.directory.log.read_batches(bench.heads[0], through=2, size_max=1)
+    batches = bench.directory.log.recent.read(bench.heads[0], through=2, size_max=1)
     bench.writer.submit(PersistBatches((Batches(1, bench.heads[0], batches[0], 0, batches[1]),)))
     await until(lambda: bench.failures, "the links are told")
     assert bench.events == [PersistRefused(bench.failures.pop(), is_disk_full=False)]
@@ -209,7 +210,7 @@ async def test_truncation_to_a_damaged_batch_is_refused_without_stopping_the_nod
     data = bytearray(path.read_bytes())
     data[data.index(b'"2"')] ^= 1
     path.write_bytes(data)
-    assert log.scrub_next()
+    assert log.scrubber.scrub_next()
     bench.writer.submit(TruncateLog(bench.heads[1]))
     expected = [log.damage_report, TruncateRefused()]
     await until(lambda: bench.events == expected, "the truncation is refused")
@@ -264,9 +265,9 @@ async def test_repair_fails_when_the_range_is_still_damaged(bench, tmp_path, mon
     log = bench.directory.log
     [path] = (tmp_path / "segments").iterdir()
     path.write_bytes(path.read_bytes().replace(b'"2"', b'"3"'))
-    log.reverify([EntryId(2)])
+    log.scrubber.reverify([EntryId(2)])
     [damage] = log.damage
-    monkeypatch.setattr(log, "repair", lambda *_: log.head)
+    monkeypatch.setattr(Repairer, "repair", lambda *_: log.head)
     bench.writer.submit(Repair(damage, ()))
     await until(lambda: kinds(bench.events) == [RepairFailed], "the repair has failed")
 

@@ -121,7 +121,7 @@ async def test_scrubs_run_one_at_a_time(node):
     node.executor.scrub()
     node.executor.scrub()
     await until(lambda: not node.executor._is_scrubbing, "the scrub has finished")
-    assert node.log.scrub_next.call_count == 1
+    assert node.log.scrubber.scrub_next.call_count == 1
 
 
 async def test_effects_for_a_closed_link_are_dropped(node):

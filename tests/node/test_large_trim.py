@@ -13,6 +13,7 @@ from replog.node.disk import disk_jobs
 from replog.node.disk.directory import open_directory
 from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
+from replog.storage.repairer import Repairer
 from tests.storage.logs import read
 from tests.support.old_log import OldLog
 
@@ -38,20 +39,20 @@ def first_ids_of_files(path):
 def test_trim_moves_the_log_start_at_once_and_deletes_in_steps(directory, tmp_path):
     jobs, job = new_jobs(directory), Trim(31)
     for oldest_file in (11, 21, 31):
-        assert not directory.log.is_trimmed(31)
+        assert not directory.log.trimmer.is_trimmed(31)
         job = jobs.run(job).retry_later
         assert (directory.log.first_id, first_ids_of_files(tmp_path)[0]) == (31, oldest_file)
         assert not jobs.admit(Trim(31))
-        assert directory.log.missing_range is None
+        assert directory.log.trimmer.missing_range is None
 
     assert job is None
-    assert directory.log.is_trimmed(31)
+    assert directory.log.trimmer.is_trimmed(31)
     assert jobs.admit(Trim(41))
 
 
 def test_trim_examines_only_the_files_that_it_deletes(directory, tmp_path, monkeypatch):
     for _ in range(5):
-        directory.log.scrub_next()  # This writes the index files.
+        directory.log.scrubber.scrub_next()  # This writes the index files.
     examined = []
     for name in ("stat", "listdir", "scandir"):
         call = getattr(os, name)
@@ -103,7 +104,7 @@ def test_repair_between_two_steps_brings_no_trimmed_entry_back(directory, tmp_pa
         read(log, 31, 50)
 
     for _ in range(2):  # Without a first segment, the first attempt only surveys the damage.
-        log.repair(log.damage[0], intact)
+        Repairer(log).repair(log.damage[0], intact)
 
     assert (log.first_id, log.damage, first_ids_of_files(tmp_path)) == (31, (), [31, 41])
 

@@ -18,7 +18,7 @@ from replog.node.reading.topics import TopicReader
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.entry_metadata import MetadataFields
 from replog.storage.reading import field_index, field_table, metadata_reader
-from replog.storage.reading.search import SearchFilter
+from replog.storage.reading.search import SearchFilter, check_candidates, scan
 from replog.storage.reading.topic_index import IndexBehindError
 from tests.node.json_documents import random_message
 from tests.storage.logs import append, build_field_index, open_log
@@ -189,9 +189,11 @@ def shrink_limits(monkeypatch, random):
 @pytest.mark.parametrize("seed", slow_except(range(6), 0))
 async def test_search_with_the_field_index_finds_what_decoding_finds(log, monkeypatch, seed):
     shrink_limits(monkeypatch, random := Random(seed))
-    monkeypatch.setattr(log, "check_candidates", Mock(wraps=log.check_candidates))
+    monkeypatch.setattr(
+        "replog.node.reading.topics.check_candidates", spy := Mock(wraps=check_candidates)
+    )
     assert await RandomLog(log, random).check_searches(100) > 50
-    assert log.check_candidates.call_count > 50
+    assert spy.call_count > 50
 
 
 @pytest.mark.slow
@@ -238,7 +240,7 @@ async def test_search_scans_only_the_open_segment(log, monkeypatch, topic, bound
         message, author = json.dumps({"user": {"id": one % 50}}), f"user-{one % 50}"
         append(log, message, topics={"user": (one,)}, authors=((one, author),))
     build_field_index(log)
-    monkeypatch.setattr(log, "scan", Mock(wraps=log.scan))
+    monkeypatch.setattr("replog.node.reading.topics.scan", spy := Mock(wraps=scan))
     plan = ReadPlan(sources_of(log), Selection(topic, search=search))
     assert await read_page(plan, 1, 150, **bounds) == ([7, 57, 107], None)
-    assert not any(log.fields.may_cover(call.args[0]) for call in log.scan.call_args_list)
+    assert not any(log.fields.may_cover(call.args[1]) for call in spy.call_args_list)

@@ -12,6 +12,7 @@ import pytest
 from replog.core.types import EntryId
 from replog.node.reading import reads
 from replog.node.reading.reads import AsyncLogReader
+from replog.storage.reading import lookup
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import append_durably, open_log
 
@@ -75,6 +76,6 @@ def test_hash_at_reads_the_stored_hash_without_rehashing_the_batch(threads, monk
     """A batch may have 16 MiB, and a thousand clients may ask for a page of it at once."""
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "one", "two")
-    monkeypatch.setattr(log, "end_of_batch", None)
+    monkeypatch.setattr(lookup, "end_of_batch", None)
     entries = AsyncLogReader(log, threads, stopping=asyncio.Event(), disk_busy_s=lambda: 0.0)
     assert asyncio.run(entries.hash_at(FIRST)) == log.head.hash

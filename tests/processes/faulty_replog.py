@@ -44,11 +44,12 @@ if FAULT == "SIGINT in loop setup":  # an exception here leaves the loop half in
 
 from replog.__main__ import main  # noqa: E402
 from replog.storage.log import Log  # noqa: E402
+from replog.storage.reading import lookup  # noqa: E402
 
 if FAULT == "SIGINT in finalizer":
     Log.open = run_before(SignalInFinalizer, Log.open)
 elif FAULT == "read hangs":
-    Log.end_of_batch = never_returns
+    lookup.end_of_batch = never_returns
 
 if __name__ == "__main__":
     main()

@@ -88,7 +88,7 @@ def trim(world: World, to: int) -> None:
     if not master.is_leading:
         return
     log = master.directory.log
-    first_id = log.first_id_after_trim(EntryId(min(to, master.core.state.visible_id)))
+    first_id = log.trimmer.first_id_after_trim(EntryId(min(to, master.core.state.visible_id)))
     record = log.latest_membership_record
     if first_id > 1 and (record is None or record.first_id < first_id):
         world.count("trimmed")

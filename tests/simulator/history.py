@@ -216,7 +216,11 @@ def _has_converged(world: World) -> bool:
         return False
     logs = set()
     for node in _members(world):
-        if node.directory is None or node.directory.log.damage or node.directory.log.missing_range:
+        if (
+            node.directory is None
+            or node.directory.log.damage
+            or node.directory.log.trimmer.missing_range
+        ):
             return False
         log, record = node.directory.log, world.checker.nodes[node.name]
         logs.add((log.first_id, log.durable))

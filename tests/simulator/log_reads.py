@@ -64,12 +64,12 @@ class LogReads:
         topic, last_id, generation = effect.topic, effect.last_id, effect.generation
         while last_id >= self._log.first_id:
             try:
-                batch = batch_of(self._log._segment_set, last_id)
+                batch = batch_of(self._log.segment_set, last_id)
             except StorageError as error:
                 return TopicLastIdFound(topic, None, generation, str(error))
             if topic in batch.topics:
                 return TopicLastIdFound(topic, batch.topics[topic][-1], generation)
             last_id = EntryId(batch.first_id - 1)
-        if (missing := self._log.missing_range) is not None:
+        if (missing := self._log.trimmer.missing_range) is not None:
             return TopicLastIdFound(topic, missing.last_id, generation, is_upper_bound=True)
         return TopicLastIdFound(topic, EntryId(0), generation)

@@ -17,6 +17,7 @@ from replog.core.errors import StorageError
 from replog.core.types import EntryId
 from replog.node.disk.read_jobs import BatchesRead, ReadOutput
 from replog.storage.log import Log
+from replog.storage.reading.reader import EntryReader
 from tests.simulator.clock import seconds
 from tests.simulator.log_reads import LogReads, ReadEffect
 from tests.simulator.reader import Lines
@@ -58,7 +59,7 @@ class SimReader:
                 return
             is_cached = node.world.random.random() < 0.5  # These short logs never fill the cache.
             if not is_cached and node.world.profile.evicts_cache:
-                self._log._recent.clear()
+                self._log.recent.clear()
             elif is_cached and (recent := self._reads.jobs.read_recent(effect)) is not None:
                 self._finish(lambda: [recent])
                 return
@@ -89,7 +90,7 @@ class SimReader:
     def scrub(self) -> None:
         """Verify one more sealed segment again, in the background (R13)."""
         with suppress(OSError):
-            self._log.scrub_next()
+            self._log.scrubber.scrub_next()
 
 
 def read_lines(node: SimNode, last_id: int) -> Lines | None:
@@ -99,7 +100,7 @@ def read_lines(node: SimNode, last_id: int) -> Lines | None:
     first_id = log.first_id
     if last_id < first_id:
         return Lines(last_id + 1, b"")
-    reader = log.reader(first_id, EntryId(last_id))
+    reader = EntryReader(log.segment_set, first=first_id, last=EntryId(last_id))
     chunks = []
     try:
         while (chunk := reader.next_chunk()) is not None:

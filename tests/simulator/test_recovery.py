@@ -17,6 +17,7 @@ from replog.core.leader.progress import LinkState
 from replog.core.raft import RaftRole
 from replog.core.state import LinkPhase
 from replog.node.monitoring.status import Role
+from replog.storage.reading.reader import EntryReader
 from replog.storage.segment_index import INDEX_SPACING_BYTES
 from tests.simulator import backups
 from tests.simulator.actions import trim
@@ -88,7 +89,7 @@ def test_master_finds_its_corruption_when_a_follower_rejects_its_bytes() -> None
     append(world, "majority")
     world.run_for(seconds(1.0))  # No client may read it, because its read would not notice either.
     corrupt_entry(world, master, entry_id, keeps_crc=True)
-    master.directory.log._recent.clear()
+    master.directory.log.recent.clear()
     start_nodes(world, [behind])
     wait_until(world, lambda: master.core.state.damage)
     assert world.counts["refusal: bad-bytes"]
@@ -155,7 +156,7 @@ def test_repair_reports_the_damage_that_the_core_has_not_heard_of_yet() -> None:
     node.reader.report_damage = lambda: None
     corrupt_entry(world, node, 2)
     with pytest.raises(DamagedLogError):
-        node.directory.log.reader(1, 3).next_chunk()
+        EntryReader(node.directory.log.segment_set, first=1, last=3).next_chunk()
     wait_until(world, lambda: not node.core.state.repair.is_storing_repair)
     assert node.core.state.visible_id == 1
 
@@ -582,7 +583,7 @@ def test_serving_master_is_whole_again_if_its_tail_becomes_readable_after_a_fail
     master = world.master
     fail_all_reads(world, [master])
     master.disk.unreadable_paths = (f"{SEGMENTS}/{master.disk.cached_files(SEGMENTS)[-1][0]}",)
-    master.directory.log._recover(frozenset())  # A repair does this, and sees a lost tail.
+    master.directory.log.recover(frozenset())  # A repair does this, and sees a lost tail.
     master.disk.read_error = errno.ESTALE
     wait_until(world, lambda: master.core.leader.disk_error)
     master.disk.read_error = None

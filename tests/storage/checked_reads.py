@@ -5,8 +5,10 @@ from functools import cache
 from replog.core.errors import DamagedLogError
 from replog.core.types import GENESIS
 from replog.storage.format.entry_metadata import MERKLE_LEAF_FIELDS
+from replog.storage.reading import lookup
 from replog.storage.reading.field_conditions import FieldCondition
-from replog.storage.reading.search import SearchFilter
+from replog.storage.reading.reader import EntryReader
+from replog.storage.reading.search import SearchFilter, scan
 from tests.storage.logs import (
     TIME_MS,
     Original,
@@ -50,25 +52,29 @@ def open_verified():
 
 
 def _page(log, entry_id):
-    page = log.reader(entry_id, entry_id).try_read_page()
+    page = EntryReader(log.segment_set, first=entry_id, last=entry_id).try_read_page()
     if page is None:
-        return read(log, entry_id, entry_id), log.end_of_batch(entry_id).head.hash
+        return read(log, entry_id, entry_id), lookup.end_of_batch(
+            log.segment_set, entry_id
+        ).head.hash
     return page.lines, page.hash
 
 
 def _search(**conditions):
-    return lambda log, entry_id: log.scan(entry_id, entry_id, SearchFilter(**conditions))
+    return lambda log, entry_id: scan(
+        log.segment_set, entry_id, entry_id, SearchFilter(**conditions)
+    )
 
 
 def _segment(log, entry_id):
-    *_, segment = log.committed_segments(ENTRIES, range(1, entry_id + 1))
-    return log.read_segment(segment.first_id, 0, segment.end.offset)
+    *_, segment = lookup.committed_segments(log.segment_set, ENTRIES, range(1, entry_id + 1))
+    return lookup.read_segment(log.segment_set, segment.first_id, 0, segment.end.offset)
 
 
 def _replication(log, entry_id):
     head, payloads = GENESIS, []
     while head.last_id < entry_id:
-        head, payload = log.read_batches(head, through=entry_id, size_max=10**6)
+        head, payload = log.recent.read(head, through=entry_id, size_max=10**6)
         payloads.append(payload)
     return payloads
 
@@ -76,14 +82,16 @@ def _replication(log, entry_id):
 READS = {
     "page": _page,
     "replay": lambda log, _: read(log),
-    "since": lambda log, entry_id: log.first_id_since(TIME_MS + 1000 * entry_id, entry_id),
-    "metadata": lambda log, entry_id: log.lines_for_range(entry_id, entry_id, MERKLE_LEAF_FIELDS),
-    "topic": lambda log, entry_id: log.lines_for_ids(f"user-{entry_id % 7}", [entry_id]),
+    "since": lambda log, entry_id: lookup.first_id_since(
+        log.segment_set, TIME_MS + 1000 * entry_id, entry_id
+    ),
+    "metadata": lambda log, entry_id: log.metadata.lines("*", [entry_id], MERKLE_LEAF_FIELDS),
+    "topic": lambda log, entry_id: log.metadata.lines(f"user-{entry_id % 7}", [entry_id]),
     "topic-index": lambda log, entry_id: log.topics.batch_topics(entry_id, entry_id),
     "text": _search(contains="pay"),
     "author": _search(by="shop"),
     "field": _search(where=(FieldCondition("action", "pay"),)),
-    "key": lambda log, entry_id: log.key_of(entry_id),
+    "key": lambda log, entry_id: lookup.batch_of(log.segment_set, entry_id).keys.get(entry_id),
     "key-window": lambda log, _: log.keys.between(1, ENTRIES),
     "segment": _segment,
     "replication": _replication,

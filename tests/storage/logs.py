@@ -15,6 +15,8 @@ from replog.storage.format.lines import encode_message
 from replog.storage.format.listing import ListedSegment
 from replog.storage.format.trailers import TrailerFields
 from replog.storage.log import Log
+from replog.storage.reading import lookup
+from replog.storage.reading.reader import EntryReader
 from tests.simulator.disk import SimFilesystem
 
 LOG_ID = LogId("log-1")
@@ -86,13 +88,15 @@ def build_field_index(log):
 
 def extend_backup(backup, log, committed=None):
     """Copy the committed entries to a backup, as `replog backup` does, and return the backup."""
-    found = log.committed_segments(log.head.last_id if committed is None else EntryId(committed))
+    found = lookup.committed_segments(
+        log.segment_set, log.head.last_id if committed is None else EntryId(committed)
+    )
     sizes = {one.first_id: one.end.offset for one in found}
     listed = [
         ListedSegment(one.first_id, one.end.head.last_id, one.end.offset, one.end.head.hash.hex())
         for one in found
     ]
-    fetch = lambda first, start: log.read_segment(first, start, sizes[first])  # noqa: E731
+    fetch = lambda first, start: lookup.read_segment(log.segment_set, first, start, sizes[first])  # noqa: E731
     backup.extend(log.log_id, listed, fetch)
     return backup
 
@@ -110,13 +114,17 @@ def list_of_nodes(number, *names):
 
 def missing_id(log):
     """Return the last id that is missing before the log start, or 0 if none is."""
-    return EntryId(log.missing_range.last_id or 0) if log.missing_range else NOTHING
+    return EntryId(log.trimmer.missing_range.last_id or 0) if log.trimmer.missing_range else NOTHING
 
 
 def read(log, first=None, last=None):
     """Read entry lines through an `EntryReader`, by default all that are stored."""
     first = missing_id(log) + 1 if first is None else first
-    reader = log.reader(EntryId(first), log.head.last_id if last is None else EntryId(last))
+    reader = EntryReader(
+        log.segment_set,
+        first=EntryId(first),
+        last=log.head.last_id if last is None else EntryId(last),
+    )
     chunks = []
     try:
         while (chunk := reader.next_chunk()) is not None:
@@ -140,7 +148,7 @@ def stream(source, after=GENESIS, *, size_max=700):
     """Return all batches after `after` as replication messages."""
     batches = []
     while True:
-        found = source.read_batches(after, through=source.head.last_id, size_max=size_max)
+        found = source.recent.read(after, through=source.head.last_id, size_max=size_max)
         if found is None:
             return batches
         head, payload = found

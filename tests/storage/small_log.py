@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from replog.core.errors import DamagedLogError
+from replog.storage.reading import lookup
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import (
     DIRECTORY,
@@ -61,9 +62,9 @@ def check(original, disk, log, *, least):
     assert lines == original.lines(log.head.last_id)
     for head in original.heads:
         if original.reaches(log.head, head):
-            assert log.contains(head)
+            assert lookup.contains(log.segment_set, head)
         else:
-            assert not log.contains(head)
+            assert not lookup.contains(log.segment_set, head)
     assert log.durable == log.head
     if original.reaches(log.head, least):
         return

@@ -9,7 +9,9 @@ import pytest
 
 from replog.core.errors import OutOfSpaceError, StorageError
 from replog.core.types import GENESIS
-from replog.storage.files import PosixFilesystem
+from replog.storage.files import UNCOMMITTED_LABEL, PosixFilesystem
+from replog.storage.reading.reader import EntryReader
+from replog.storage.repairer import Repairer
 from tests.simulator.disk import NodeDied
 from tests.storage.faults import FaultyFilesystem, never, nth
 from tests.storage.logs import (
@@ -50,13 +52,13 @@ def disk_with_bad_blocks(*entry_ids):
 
 def opened(filesystem):
     log = open_log(filesystem, segment_bytes_max=SEGMENT_BYTES)
-    log.reverify([1])
+    log.scrubber.reverify([1])
     return log
 
 
 def repair_first_range(log):
     damage = log.damage[0]
-    log.repair(damage, ORIGINAL.payload(damage.before, damage.last_id))
+    Repairer(log).repair(damage, ORIGINAL.payload(damage.before, damage.last_id))
 
 
 def truncate_at_damage(log, **options):
@@ -72,9 +74,12 @@ CHANGES = {
     "repair before a second bad block": ((15, 18), repair_first_range),
     "truncation": ((15,), truncate_at_damage),
     "truncation of whole files": ((15,), lambda log: log.truncate(ORIGINAL.heads[3])),
-    "uncommitted tail": ((20,), lambda log: truncate_at_damage(log, is_uncommitted=True)),
-    "accepted loss": ((15,), lambda log: log.quarantine_damage()),
-    "resync": ((20,), lambda log: log.truncate(GENESIS, is_trimmed=True)),
+    "uncommitted tail": (
+        (20,),
+        lambda log: truncate_at_damage(log, quarantine_label=UNCOMMITTED_LABEL),
+    ),
+    "accepted loss": ((15,), lambda log: Repairer(log).quarantine_damage()),
+    "resync": ((20,), lambda log: log.truncate(GENESIS, quarantine_label=None)),
 }
 """The entries of the last segment that cannot be read, and a change that removes them."""
 
@@ -101,10 +106,13 @@ def test_change_keeps_the_unreadable_file_whole_through_a_crash_at_any_call(name
 def test_appends_after_a_truncation_do_not_change_the_kept_file():
     disk = disk_with_bad_blocks(15)
     log = opened(disk)
-    log.reader(13, 13).try_read_page()
+    EntryReader(log.segment_set, first=13, last=13).try_read_page()
     truncate_at_damage(log)
     head = append_durably(log, "new")
-    assert b'"new"' in log.reader(head.last_id, head.last_id).try_read_page().lines
+    assert (
+        b'"new"'
+        in EntryReader(log.segment_set, first=head.last_id, last=head.last_id).try_read_page().lines
+    )
     assert quarantined(disk) == [ORIGINAL.files[LAST]]
 
 
@@ -162,7 +170,7 @@ def test_trim_deletes_the_files_that_repairs_kept_of_its_segments():
     while log.damage:
         repair_first_range(log)
     assert quarantined(disk) == [ORIGINAL.files[FIRST], ORIGINAL.files[LAST]]
-    log.trim(log.trim_boundary(20))
+    log.trimmer.trim(log.trimmer.boundary(20))
     assert quarantined(disk) == [ORIGINAL.files[LAST]]
 
 

@@ -14,6 +14,8 @@ import pytest
 from replog.core.errors import DamagedLogError, StorageError
 from replog.core.types import GENESIS, EntryId
 from replog.storage.format.batches import BadBatch
+from replog.storage.reading import lookup
+from replog.storage.repairer import Repairer
 from tests.storage.faults import Call, FaultyFilesystem, nth
 from tests.storage.logs import (
     LOG_ID,
@@ -69,7 +71,7 @@ def corrupted(content):
 def refused(log, damage, payload, reason, disk):
     before = files_of(disk)
     with pytest.raises(BadBatch, match=reason):
-        log.repair(damage, payload)
+        Repairer(log).repair(damage, payload)
     assert files_of(disk) == before
     assert damage in log.damage
 
@@ -128,7 +130,7 @@ def test_repair_succeeds_when_the_marks_are_lost():
     files = {**ORIGINAL.files, last.path: bytes(content), MARKS: bytes(len(ORIGINAL.files[MARKS]))}
     disk, log = opened(files)
     (damage,) = log.damage
-    assert log.repair(damage, ORIGINAL.payload(damage.before, None)) == ORIGINAL.head
+    assert Repairer(log).repair(damage, ORIGINAL.payload(damage.before, None)) == ORIGINAL.head
     assert log.damage == ()
     assert files_of(disk)[last.path] == ORIGINAL.files[last.path]
 
@@ -146,7 +148,9 @@ def test_partial_repair_keeps_the_remaining_bytes_despite_read_errors():
         assert [damage.before for damage in log.damage] == [second.before]
         filesystem.choose_read = nth("read", number, errno.EIO)
         try:
-            log.repair(log.damage[0], ORIGINAL.payload(second.before, second.span.last_id))
+            Repairer(log).repair(
+                log.damage[0], ORIGINAL.payload(second.before, second.span.last_id)
+            )
         except (BadBatch, StorageError):
             assert log.damage
         is_over = filesystem.choose_read(Call("read", "")) != 0
@@ -157,7 +161,7 @@ def test_partial_repair_keeps_the_remaining_bytes_despite_read_errors():
         log = open_log(disk)
         assert read_what_is_good(log) == ORIGINAL.lines(log.head.last_id)
         while log.damage:
-            log.repair(log.damage[0], ORIGINAL.payload(log.head, log.damage[0].last_id))
+            Repairer(log).repair(log.damage[0], ORIGINAL.payload(log.head, log.damage[0].last_id))
         assert files_of(disk) == {path: ORIGINAL.files[path] for path in ORIGINAL.segments}
         if is_over:
             break
@@ -176,7 +180,7 @@ def test_segment_of_another_log_with_the_same_name_is_entirely_damage():
     file = disk.open(path_of(1), writable=True)
     file.write_at(0, another)
     file.close()
-    found = log.scrub_next()
+    found = log.scrubber.scrub_next()
     assert found is not None
     assert (found.before, found.last_id, found.offset) == (GENESIS, 1, 0)
     assert found.reason == "the file has been replaced by a different segment"
@@ -198,7 +202,7 @@ def test_boundary_lookup_rejects_same_size_batches_with_other_ids():
     assert file.size() == len(start) + len(rest)
     file.close()
     with pytest.raises(DamagedLogError):
-        log.batch_boundaries_around(EntryId(2))
+        lookup.batch_boundaries_around(log.segment_set, EntryId(2))
     assert log.damage[0].reason == "the file has been replaced by a different segment"
 
 
@@ -223,5 +227,5 @@ def test_repair_refuses_an_older_epoch_in_place_of_the_marked_batch():
         "the repair data does not contain the last batch that this node recorded as stored",
         disk,
     )
-    log.repair(damage, marked)
+    Repairer(log).repair(damage, marked)
     assert not log.damage

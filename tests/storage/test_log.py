@@ -16,7 +16,9 @@ from replog.storage import segment_set
 from replog.storage.format import batches as module
 from replog.storage.format.batches import BadBatch, iter_batch_spans
 from replog.storage.format.lines import SizeLimitError, parse_time
-from replog.storage.log import RECENT_BYTES_MAX, Log, RecentBatches
+from replog.storage.log import Log
+from replog.storage.reading import lookup
+from replog.storage.recent_batches import RECENT_BYTES_MAX, RecentBatches
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import (
     DIRECTORY,
@@ -61,10 +63,10 @@ def test_empty_directory_opens_as_an_empty_log():
     (notice,) = log.warnings  # node.json names a log, so the marks must have been lost
     assert "marks was lost" in notice
     assert read(log) == b""
-    assert log.contains(GENESIS)
-    assert log.batch_boundaries_around(NOTHING) == (GENESIS, None)
-    assert log.read_batches(GENESIS, through=EntryId(9), size_max=1000) is None
-    assert log.scrub_next() is None
+    assert lookup.contains(log.segment_set, GENESIS)
+    assert lookup.batch_boundaries_around(log.segment_set, NOTHING) == (GENESIS, None)
+    assert log.recent.read(GENESIS, through=EntryId(9), size_max=1000) is None
+    assert log.scrubber.scrub_next() is None
 
 
 def test_new_log_uses_the_id_that_it_is_given():
@@ -189,34 +191,34 @@ def test_known_committed_uses_the_mark_and_the_trailers_despite_damage():
 def test_read_segment_refuses_a_range_that_is_not_stored():
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "a", "b")
-    [one] = log.committed_segments(EntryId(2))
+    [one] = lookup.committed_segments(log.segment_set, EntryId(2))
     for first_id, size, error in (
         (1, one.end.offset + 1, DamagedLogError),
         (2, 1, DamagedLogError),
         (0, 1, EntriesTrimmedError),
     ):
         with pytest.raises(error):
-            log.read_segment(EntryId(first_id), 0, size)
+            lookup.read_segment(log.segment_set, EntryId(first_id), 0, size)
 
 
 # --- memory use ---------------------------------------------------------------------------
 
 
 def test_cache_of_recent_batches_is_bounded(monkeypatch):
-    recent = RecentBatches()
+    recent = RecentBatches(open_log(SimFilesystem(Random(0))).segment_set)
     heads = [Head(Epoch(1), EntryId(n), n.to_bytes(32, "big")) for n in range(100)]
     for before, head in pairwise(heads):
         recent.add(before, head, bytes(100_000), seals_segment=False)
-    kept = [one for one in heads if recent.read(one, through=EntryId(100), size_max=1)]
+    kept = [one for one in heads if recent.read_cached(one, through=EntryId(100), size_max=1)]
     assert kept == heads[-1 - RECENT_BYTES_MAX // 100_000 : -1]
 
-    monkeypatch.setattr("replog.storage.log.RECENT_BYTES_MAX", 1000)
+    monkeypatch.setattr("replog.storage.recent_batches.RECENT_BYTES_MAX", 1000)
     log = open_log(SimFilesystem(Random(0)), segment_bytes_max=10**6)
     ends = [GENESIS, *(append_durably(log, "x" * size) for size in (1, 2000, 1))]
     is_kept = []
     for after, end in pairwise(ends):  # a batch larger than the cache is read from disk
-        is_kept.append(log.recent_batches(after, through=end.last_id, size_max=1) is not None)
-        assert log.read_batches(after, through=end.last_id, size_max=1) is not None
+        is_kept.append(log.recent.read_cached(after, through=end.last_id, size_max=1) is not None)
+        assert log.recent.read(after, through=end.last_id, size_max=1) is not None
     assert is_kept == [False, False, True]
 
 
@@ -225,7 +227,7 @@ def test_indexes_are_freed_on_a_node_without_readers(monkeypatch):
     log = open_log(SimFilesystem(Random(0)))
     for number in range(60):
         append_durably(log, f"entry {number}")
-    segments = log._segment_set.segments
+    segments = log.segment_set.segments
     assert len(segments) > 10
     kept = [segment for segment in segments if segment.index is not None]
     assert len(kept) <= 4 + 1, "the last segment is being written"

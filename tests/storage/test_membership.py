@@ -13,6 +13,7 @@ from replog.core.types import EntryId, Epoch, NodeId
 from replog.storage.format.batches import BadBatch, encode_batch
 from replog.storage.format.lines import format_time, header_line, parse_header
 from replog.storage.format.trailers import TrailerFields, parse_trailer
+from replog.storage.repairer import Repairer
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import (
     LOG_ID,
@@ -204,7 +205,7 @@ def test_repair_restores_a_damaged_membership():
     again = open_log(disk_with(until_there))
     assert (again.members, again.head) == (TWO, lost.before)
     while again.damage:
-        again.repair(again.damage[0], original.payload(again.damage[0].before, None))
+        Repairer(again).repair(again.damage[0], original.payload(again.damage[0].before, None))
     assert (again.members, again.head) == (THREE, log.head)
 
 

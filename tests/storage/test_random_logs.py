@@ -10,7 +10,7 @@ from replog.core.types import EntryId, Head
 from replog.storage import segment_index, segments, writer
 from replog.storage.format.lines import format_time, parse_time
 from replog.storage.reading import idempotency_keys, lookup, reader
-from replog.storage.reading.reader import Page
+from replog.storage.reading.reader import EntryReader, Page
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import (
     TIME_MS,
@@ -74,18 +74,18 @@ def check(log, original, random, *, frame_bytes=0):
     assert log.members == latest_membership(original)
     one = random.choice(heads)
     foreign_head = Head(one.epoch, one.last_id, bytes(31) + b"\1")
-    assert not log.contains(foreign_head)
-    assert log.read_batches(foreign_head, through=last_id, size_max=900) is None
-    assert not log.contains(Head(one.epoch, EntryId(one.last_id + 1), one.hash))
+    assert not lookup.contains(log.segment_set, foreign_head)
+    assert log.recent.read(foreign_head, through=last_id, size_max=900) is None
+    assert not lookup.contains(log.segment_set, Head(one.epoch, EntryId(one.last_id + 1), one.hash))
     for at, head in enumerate(heads):
-        assert log.contains(head)
+        assert lookup.contains(log.segment_set, head)
         level = tuple(one for one in heads[1:at] if one.last_id == head.last_id)
-        assert log.earlier_heads_at_same_id(head) == level
-        assert log.contains_each((*level, head)) == (True,) * (len(level) + 1)
+        assert lookup.earlier_heads_at_same_id(log.segment_set, head) == level
+        assert lookup.contains_each(log.segment_set, (*level, head)) == (True,) * (len(level) + 1)
         check_batches(log, original, at, random, segment_index.INDEX_SPACING_BYTES + frame_bytes)
     for id_ in map(EntryId, range(last_id + 3)):
         below = max(at for at, head in enumerate(heads) if head.last_id <= id_)
-        assert log.batch_boundaries_around(id_) == (
+        assert lookup.batch_boundaries_around(log.segment_set, id_) == (
             heads[below],
             next(iter(heads[below + 1 :]), None),
         )
@@ -100,7 +100,7 @@ def check_batches(log, original, at, random, spacing):
     size_max = random.choice((1, 100, 900, 9000))
     possible = [one for one in original.batches[at:] if one.span.last_id <= through]
     in_file = [original.content(one) for one in possible if one.path == possible[0].path]
-    for read_batches in (log.read_batches, partial(lookup.read_batches, log._segment_set)):
+    for read_batches in (log.recent.read, partial(lookup.read_batches, log.segment_set)):
         found = read_batches(original.heads[at], through=through, size_max=size_max)
         assert (found is None) == (not possible)
         if found is not None:
@@ -116,14 +116,16 @@ def check_batches(log, original, at, random, spacing):
 def check_times(log, original):
     for batch in original.batches:
         for id_ in range(batch.span.first_id, batch.span.last_id + 1):
-            found = log.end_of_batch(EntryId(id_))
+            found = lookup.end_of_batch(log.segment_set, EntryId(id_))
             assert (found.first_id, found.head) == (batch.span.first_id, batch.span.head)
             assert found.time == batch.span.time
     made = {parse_time(batch.span.time) for batch in original.batches}
     for time_ms in {0, 10**15, *made, *(one - 1 for one in made), *(one + 1 for one in made)}:
         time = format_time(min(time_ms, lookup.TIME_MS_MAX))
         since = (batch.span.first_id for batch in original.batches if batch.span.time >= time)
-        assert log.first_id_since(time_ms) == next(since, original.head.last_id + 1)
+        assert lookup.first_id_since(log.segment_set, time_ms) == next(
+            since, original.head.last_id + 1
+        )
 
 
 def check_entries(log, original, random):
@@ -144,7 +146,10 @@ def check_entries(log, original, random):
         assert read(log, first, last) == wanted
         is_at_hand = holders[first].path == holders[last].path
         page = Page(wanted, holders[last].span.hash) if is_at_hand else None
-        assert log.reader(EntryId(first), EntryId(last)).try_read_page() == page
+        assert (
+            EntryReader(log.segment_set, first=EntryId(first), last=EntryId(last)).try_read_page()
+            == page
+        )
         between = log.keys.between(EntryId(first), EntryId(last))
         assert list(between) == [pair for pair in stored if first <= pair[0] <= last]
 
@@ -153,12 +158,14 @@ def check_files(log, original, random):
     """Check that the committed segments contain only complete, committed batches."""
     ends = [head.last_id for head in original.heads]
     for committed in {0, *random.choices(ends, k=4), ends[-1]}:
-        found = log.committed_segments(EntryId(committed))
+        found = lookup.committed_segments(log.segment_set, EntryId(committed))
         parts = {}
         for one in original.batches:
             if one.span.first_id <= one.span.last_id <= committed:
                 parts[one.path] = original.files[one.path][: one.span.stop]
-        contents = [log.read_segment(one.first_id, 0, one.end.offset) for one in found]
+        contents = [
+            lookup.read_segment(log.segment_set, one.first_id, 0, one.end.offset) for one in found
+        ]
         assert contents == [parts[path] for path in sorted(parts)]
         assert all(one.is_sealed for one in found[:-1])
         assert not found or found[-1].end.head.last_id == min(committed, ends[-1])
@@ -197,7 +204,7 @@ def test_lookups_agree_with_the_written_batches(seed, monkeypatch):
     frame_bytes = max(len(one.payload) for one in frames)
     check(copy, original, random, frame_bytes=frame_bytes)
     copy.truncate(original.heads[-5])  # this must also clear its caches
-    assert copy.read_batches(original.heads[-2], through=original.head.last_id, size_max=1) is None
+    assert copy.recent.read(original.heads[-2], through=original.head.last_id, size_max=1) is None
     check(copy, Original(everything(copied)), random, frame_bytes=frame_bytes)
     for head in reversed(original.heads):
         log.truncate(head)

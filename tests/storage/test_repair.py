@@ -8,7 +8,10 @@ import pytest
 from replog.core.errors import DamagedLogError, OutOfSpaceError, StorageError
 from replog.core.events import Damage
 from replog.storage.format.batches import BadBatch
-from replog.storage.log import MISSING_SEGMENTS_REASON
+from replog.storage.reading import lookup
+from replog.storage.reading.reader import EntryReader
+from replog.storage.repairer import Repairer
+from replog.storage.trimmer import MISSING_SEGMENTS_REASON
 from tests.simulator.disk import NodeDied
 from tests.storage.faults import FaultyFilesystem, never, nth
 from tests.storage.logs import (
@@ -42,7 +45,7 @@ def segments(files):
 
 def wanted(log):
     """Return the next range to fetch from another node."""
-    return log.damage[0] if log.damage else log.missing_range
+    return log.damage[0] if log.damage else log.trimmer.missing_range
 
 
 def payload_for(damage):
@@ -57,7 +60,7 @@ def repaired(log):
     """Repair damaged ranges from the original until none is left."""
     while (damage := wanted(log)) is not None:
         before = extent(log)
-        head = log.repair(damage, payload_for(damage))
+        head = Repairer(log).repair(damage, payload_for(damage))
         assert head == log.head == log.durable
         assert extent(log) > before
 
@@ -133,7 +136,7 @@ def test_every_kind_of_damage_is_reported_and_fully_repaired():
     for kind, cases in SPOILED.items():
         for files in cases:
             disk, log = opened(files)
-            if log.missing_range is None:
+            if log.trimmer.missing_range is None:
                 check(ORIGINAL, disk, log, least=END)
             read_what_is_good(log)
             if wanted(log) is None:
@@ -179,11 +182,11 @@ def test_repair_refuses_data_that_does_not_fit_the_chain_and_changes_nothing():
             wrong += [ORIGINAL.content(first)] if first.span.last_id < damage[0].last_id else []
         for payload in (each for each in wrong if each != right):
             with pytest.raises(BadBatch):
-                log.repair(damage[0], payload)
+                Repairer(log).repair(damage[0], payload)
             assert everything(disk) == before
             assert log.damage == damage
         if damage[0].last_id is not None:
-            log.repair(damage[0], ORIGINAL.payload(damage[0].before, END.last_id))
+            Repairer(log).repair(damage[0], ORIGINAL.payload(damage[0].before, END.last_id))
         repaired(log)
         assert_fully_repaired(disk, log)
 
@@ -193,7 +196,7 @@ def test_only_the_preceding_segment_can_be_restored_before_the_log_start():
     one, two = (ORIGINAL.files[path] for path in lost)
     files = {path: content for path, content in ORIGINAL.files.items() if path not in lost}
     disk, log = opened(files)
-    assert log.missing_range is not None
+    assert log.trimmer.missing_range is not None
     for wrong in (
         one,
         files[left],
@@ -202,12 +205,12 @@ def test_only_the_preceding_segment_can_be_restored_before_the_log_start():
         two.replace(b'"message":"', b'"message":"!'),
     ):
         with pytest.raises(BadBatch):
-            log.repair(log.missing_range, wrong)
+            Repairer(log).repair(log.trimmer.missing_range, wrong)
         assert everything(disk) == files
-    log.repair(log.missing_range, two)
+    Repairer(log).repair(log.trimmer.missing_range, two)
     disk.remove(lost[1])  # the next segment disappears, so restoring would leave a gap
     with pytest.raises(BadBatch):
-        log.repair(log.missing_range, one)
+        Repairer(log).repair(log.trimmer.missing_range, one)
     assert missing_id(log) == ORIGINAL.batch_at(lost[1], len(two) - 1).span.last_id
 
 
@@ -220,7 +223,7 @@ def test_damaged_tail_can_be_repaired_in_parts():
         for expected in ORIGINAL.heads[at + 1 :]:
             assert log.damage[0].max_possibly_acked_id == END.last_id
             next_ = ORIGINAL.batches[ORIGINAL.heads.index(log.head)]
-            assert log.repair(log.damage[0], ORIGINAL.content(next_)) == expected
+            assert Repairer(log).repair(log.damage[0], ORIGINAL.content(next_)) == expected
             assert bool(log.damage) == (expected != END)
         assert_fully_repaired(disk, log)
 
@@ -232,7 +235,7 @@ def test_repair_refuses_a_range_that_is_not_damaged():
         batch.before, batch.span.last_id, batch.segment, batch.span.start, "", batch.span.last_id
     )
     with pytest.raises(StorageError):
-        log.repair(unknown_damage, ORIGINAL.payload(batch.before, batch.span.last_id))
+        Repairer(log).repair(unknown_damage, ORIGINAL.payload(batch.before, batch.span.last_id))
     assert_fully_repaired(disk, log)
 
 
@@ -280,7 +283,7 @@ def corrupt_batch(disk, at):
 
 
 def chunks(log):
-    reader = log.reader(ORIGINAL.batches[0].span.first_id, END.last_id)
+    reader = EntryReader(log.segment_set, first=ORIGINAL.batches[0].span.first_id, last=END.last_id)
     try:
         yield from iter(reader.next_chunk, None)
     finally:
@@ -314,9 +317,9 @@ def test_every_kind_of_read_detects_corruption():
     batch = ORIGINAL.batches[8]
     ways = [
         lambda log: read(log, batch.span.first_id, batch.span.first_id),
-        lambda log: log.contains(batch.span.head),
-        lambda log: log.batch_boundaries_around(batch.span.first_id),
-        lambda log: log.read_batches(batch.before, through=END.last_id, size_max=1),
+        lambda log: lookup.contains(log.segment_set, batch.span.head),
+        lambda log: lookup.batch_boundaries_around(log.segment_set, batch.span.first_id),
+        lambda log: log.recent.read(batch.before, through=END.last_id, size_max=1),
         stream,
     ]
     for way in ways:
@@ -344,7 +347,7 @@ def test_corruption_in_two_segments_is_repaired_in_either_order():
         read_what_is_good(log)
         corrupt_batch(disk, second)
         for _ in range(4):
-            log.scrub_next()
+            log.scrubber.scrub_next()
         # Nothing after the damage is served, so the later corruption is not found yet.
         named = [1] if first == 1 else [1, first]
         assert [damage.before for damage in log.damage] == [
@@ -367,9 +370,9 @@ def test_adjacent_damaged_ranges_are_repaired_together_once_the_disk_has_space()
     read_what_is_good(log)
     before = corrupt_batch(disk, 6)
     while len(log.damage) < 2:
-        log.scrub_next()
+        log.scrubber.scrub_next()
     with pytest.raises(BadBatch):
-        log.repair(log.damage[0], payload_for(log.damage[0]))
+        Repairer(log).repair(log.damage[0], payload_for(log.damage[0]))
     (damage,) = log.damage
     assert damage.before == before == log.head
     corrupt = files_of(disk)
@@ -377,7 +380,7 @@ def test_adjacent_damaged_ranges_are_repaired_together_once_the_disk_has_space()
         for number in range(1, 5):
             filesystem.choose = nth(kind, number, errno.ENOSPC)
             with pytest.raises(OutOfSpaceError):
-                log.repair(damage, payload_for(damage))
+                Repairer(log).repair(damage, payload_for(damage))
             assert files_of(disk) == corrupt
             assert files_of(disk, QUARANTINE) == {}, "no copies are left"
     filesystem.choose = never
@@ -390,9 +393,11 @@ def test_scrubber_finds_corruption_in_previously_verified_data():
     for at in range(len(MIXED)):
         disk, log = opened(ORIGINAL.files)
         assert read(log) == ORIGINAL.lines(END.last_id)
-        assert [log.scrub_next() for _ in range(5)] == [None] * 5
+        assert [log.scrubber.scrub_next() for _ in range(5)] == [None] * 5
         before = corrupt_batch(disk, at)
-        found = [damage for damage in (log.scrub_next() for _ in range(4)) if damage is not None]
+        found = [
+            damage for damage in (log.scrubber.scrub_next() for _ in range(4)) if damage is not None
+        ]
         assert log.damage == tuple(found)
         assert found[0].before == before == log.head
         repaired(log)
@@ -412,8 +417,8 @@ def test_first_batch_of_a_trimmed_log_is_repaired(offset):
 
     foreign = b"".join(FOREIGN.files[one] for one in FOREIGN.segments[1:])
     with pytest.raises(BadBatch):
-        log.repair(damage, foreign)
-    log.repair(damage, files[path])
+        Repairer(log).repair(damage, foreign)
+    Repairer(log).repair(damage, files[path])
 
     assert (log.head, log.damage) == (END, ())
     assert files_of(disk) == segments(files)

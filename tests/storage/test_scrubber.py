@@ -5,6 +5,7 @@ import errno
 import pytest
 
 from replog.core.errors import DamagedLogError
+from replog.storage.repairer import Repairer
 from replog.storage.scrubber import POSITION_FILE_NAME
 from tests.storage.faults import FaultyFilesystem, nth
 from tests.storage.logs import (
@@ -27,8 +28,8 @@ def five_segments():
 
 
 def scrub(log):
-    assert log.scrub_next() is None
-    return log.verification_metrics.scrubbed_id
+    assert log.scrubber.scrub_next() is None
+    return log.scrubber.metrics.scrubbed_id
 
 
 def test_scrubber_continues_after_each_restart_and_then_starts_over():
@@ -44,7 +45,7 @@ def test_scrubber_continues_after_a_repair_of_an_earlier_segment():
     with pytest.raises(DamagedLogError):
         read(log)
     assert scrub(log) == 3
-    log.repair(log.damage[0], original.payload(log.head, 2))
+    Repairer(log).repair(log.damage[0], original.payload(log.head, 2))
     assert scrub(log) == 4
 
 
@@ -60,13 +61,13 @@ def test_scrubber_passes_a_file_that_it_cannot_open():
     log = open_log(filesystem)
     filesystem.choose_read = nth("open", 1, errno.EACCES)
     with pytest.raises(PermissionError):
-        log.scrub_next()
+        log.scrubber.scrub_next()
     assert scrub(log) == 2
-    assert log.verification_metrics.scrubbed_bytes == len([*files_of(filesystem.inner).values()][1])
+    assert log.scrubber.metrics.scrubbed_bytes == len([*files_of(filesystem.inner).values()][1])
 
 
 def test_scrubber_finds_corruption_that_the_page_cache_hides():
     disk, log = five_segments()
     disk.find(min(files_of(disk))).durable[500] ^= 1
     assert read(log).count(b"\n") == 5
-    assert log.scrub_next().first_id == 1
+    assert log.scrubber.scrub_next().first_id == 1

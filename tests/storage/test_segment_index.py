@@ -8,6 +8,7 @@ import pytest
 from replog.core.errors import DamagedLogError
 from replog.storage import segment_set
 from replog.storage.files import PosixFilesystem
+from replog.storage.reading.origins import read_origins
 from replog.storage.segment_index import SegmentIndex
 from tests.storage.checked_reads import ENTRIES, READS, check_read_after_flip, open_verified, sample
 from tests.storage.faults import FaultyFilesystem
@@ -35,7 +36,7 @@ def test_read_reports_a_bit_that_flipped_after_verification(name, entry_id):
     for text in (b"pay", b"shop"):
         offset = original.files[batch.path].index(text, batch.span.start)
         _, log = check_read_after_flip(name, batch.path, offset, 0)
-        assert log.verification_metrics.corruptions_found == 1
+        assert log.scrubber.metrics.corruptions_found == 1
         assert read(log) == original.lines(entry_id - 1)
 
 
@@ -46,7 +47,7 @@ def test_read_of_an_entry_is_refused_once_another_read_has_found_earlier_damage(
     disk, log = open_verified()
     batch = sample()[0].batches[damaged_id - 1]
     disk.flip_bit(batch.path, batch.span.entries_start + 20, 0)
-    log.reverify([damaged_id])
+    log.scrubber.reverify([damaged_id])
     with pytest.raises(DamagedLogError):
         READS[name](log, ENTRIES)
 
@@ -54,14 +55,17 @@ def test_read_of_an_entry_is_refused_once_another_read_has_found_earlier_damage(
 def test_origins_are_refused_while_damage_may_hide_a_restored_segment():
     disk, log = open_verified()
     disk.flip_bit(sample()[0].segments[0], 200, 0)
-    log.reverify([1])
+    log.scrubber.reverify([1])
     with pytest.raises(DamagedLogError):
-        log.origins()
+        read_origins(log.segment_set)
 
 
 @pytest.mark.parametrize(
     ("segment", "load"),
-    [(0, lambda log: log.origins()), (-1, lambda log: log.consumers.header_snapshot)],
+    [
+        (0, lambda log: read_origins(log.segment_set)),
+        (-1, lambda log: log.consumers.header_snapshot),
+    ],
     ids=["origins", "consumers"],
 )
 def test_state_is_not_loaded_from_a_header_that_changed(segment, load):
@@ -112,7 +116,7 @@ def test_read_of_any_size_checks_its_first_and_last_byte(size):
     disk, log = new_log(segment_bytes_max=10**6)
     append_durably(log, "x" * 300_000)
     [(path, content)] = files_of(disk).items()
-    index, file = log._segment_set.segments[0].index, disk.open(path, writable=False)
+    index, file = log.segment_set.segments[0].index, disk.open(path, writable=False)
     for start in (0, 4095, 4096):
         assert index.read_checked(file, start, start + size) == content[start : start + size]
         for offset in (start, min(start + size, len(content)) - 1):
@@ -123,7 +127,7 @@ def test_read_of_any_size_checks_its_first_and_last_byte(size):
 
 def test_bad_index_file_is_rebuilt_without_a_repair():
     original, indexes = sample()
-    good, segment = indexes[FIRST_INDEX], open_verified()[1]._segment_set.segments[0]
+    good, segment = indexes[FIRST_INDEX], open_verified()[1].segment_set.segments[0]
     with_wrong_checksums = SegmentIndex(segment.start)
     with_wrong_checksums.extend(bytes(segment.stop.offset), ())
     flipped = [good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :] for at in range(0, len(good), 9)]
@@ -168,9 +172,9 @@ def test_reads_are_small_after_a_restart_and_after_an_eviction(monkeypatch):
 
 def test_index_files_go_with_their_segments():
     disk, log = log_of("a")
-    log.trim(log.start_of_segment(2))
+    log.trimmer.trim(log.segment_set.start_of_segment(2))
     assert [*index_files(disk)] == [f"{2:020}.index", f"{3:020}.index"]
-    log.truncate(log.start_of_segment(3))
+    log.truncate(log.segment_set.start_of_segment(3))
     assert [*index_files(disk)] == [f"{2:020}.index"]
 
 
@@ -193,6 +197,6 @@ def test_index_directory_can_be_deleted_under_a_running_log(tmp_path):
     append_durably(log, "x" * 1000)
     stored = (tmp_path / "index" / FIRST_INDEX).read_bytes()
     shutil.rmtree(tmp_path / "index")
-    assert log.scrub_next() is None
+    assert log.scrubber.scrub_next() is None
     assert (tmp_path / "index" / FIRST_INDEX).read_bytes() == stored
     log.close()

@@ -9,6 +9,7 @@ import pytest
 from replog.core.errors import DamagedLogError, OutOfSpaceError, StorageError, SyncFailedError
 from replog.core.types import EntryId, Head
 from replog.storage import files
+from replog.storage.files import UNCOMMITTED_LABEL
 from replog.storage.node_state import MarksFile
 from tests.simulator.disk import SimFilesystem
 from tests.storage.faults import FaultyFilesystem, never, nth
@@ -376,7 +377,7 @@ def test_repeated_truncations_do_not_fill_the_quarantine(monkeypatch):
     [precious] = files_of(disk, QUARANTINE)
     for number in range(10):
         append_durably(log, f"{number}".ljust(1000, "x"))
-        log.truncate(to, is_uncommitted=True)
+        log.truncate(to, quarantine_label=UNCOMMITTED_LABEL)
     found = files_of(disk, QUARANTINE)
     assert precious in found
     assert 1000 < sum(len(data) for path, data in found.items() if path != precious) < 2500

@@ -28,6 +28,7 @@ from reliability.harnesses.corruption.sample_log import (
 from replog.core.errors import StorageError
 from replog.node.monitoring.status import Role
 from replog.storage.log import Log
+from replog.storage.repairer import Repairer
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import DIRECTORY, QUARANTINE, SEGMENTS, Files, changed, disk_with
 
@@ -128,11 +129,11 @@ def _check_repair(role: Role, files: Files, path: str, offset: int) -> None:
 
 def _check_refill(disk: SimFilesystem, log: Log, sample: SampleDirectory) -> None:
     """Check that a lost oldest segment is reported as missing, not as damage, and is restored."""
-    original, missing = sample.original, log.missing_range
+    original, missing = sample.original, log.trimmer.missing_range
     last_id = original.batch_at(original.segments[1], 0).before.last_id
     if missing is None or missing.last_id != last_id or log.damage or log.head != original.head:
         raise Violation(f"R13: unexpected head {log.head}, damage {log.damage} or gap {missing}")
-    log.repair(missing, original.files[original.segments[0]])
+    Repairer(log).repair(missing, original.files[original.segments[0]])
     check_reads(log, original)
     expect_intact(disk, log, original)
 

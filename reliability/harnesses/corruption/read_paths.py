@@ -11,6 +11,8 @@ from replog.core.messages import Damage
 from replog.core.types import GENESIS, EntryId, Head
 from replog.storage.format.batches import BadBatch
 from replog.storage.log import Log
+from replog.storage.reading.reader import EntryReader
+from replog.storage.repairer import Repairer
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import Original, files_of
 
@@ -41,7 +43,7 @@ def check_reads(log: Log, original: Original) -> None:
 
 def _check_entries(log: Log, original: Original, head: Head) -> None:
     expected, offset = original.lines(head.last_id), 0
-    reader = log.reader(EntryId(1), head.last_id)
+    reader = EntryReader(log.segment_set, first=EntryId(1), last=head.last_id)
     try:
         while (chunk := reader.next_chunk()) is not None:
             if expected[offset : offset + len(chunk)] != chunk:
@@ -59,7 +61,7 @@ def _check_batches(log: Log, original: Original, head: Head) -> None:
     """Read the log in batches, as replication does."""
     expected, offset, after = original.payload(GENESIS, head.last_id), 0, GENESIS
     while after != head:
-        found = log.read_batches(after, through=head.last_id, size_max=_WINDOW_BYTES)
+        found = log.recent.read(after, through=head.last_id, size_max=_WINDOW_BYTES)
         if found is None:
             raise Violation(f"P9: no batch follows {after}, although the head is {head}")
         after, payload = found
@@ -74,7 +76,7 @@ def _check_page(log: Log, original: Original, head: Head) -> None:
     """Read the last entry through the fast path for small reads of verified data."""
     if not head.last_id:
         return
-    page = log.reader(head.last_id, head.last_id).try_read_page()
+    page = EntryReader(log.segment_set, first=head.last_id, last=head.last_id).try_read_page()
     if page is not None and (
         page.lines != original.lines(head.last_id).splitlines(keepends=True)[-1]
         or page.hash != head.hash
@@ -112,13 +114,13 @@ def repair(log: Log, source: Log) -> int:
         damage, after, payload = log.damage[0], log.damage[0].before, b""
         target = damage.last_id or max(damage.max_possibly_acked_id, damage.first_id)
         while after.last_id < target:
-            found = source.read_batches(after, through=target, size_max=_WINDOW_BYTES)
+            found = source.recent.read(after, through=target, size_max=_WINDOW_BYTES)
             if found is None:
                 raise Violation(f"R13: {damage} claims entries that no node ever had")
             after, more = found
             payload += more
         try:
-            log.repair(damage, payload)
+            Repairer(log).repair(damage, payload)
         except BadBatch as error:
             raise Violation(f"R13: the repair rejected valid batches: {error}") from error
         ranges += 1

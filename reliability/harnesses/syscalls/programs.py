@@ -22,6 +22,7 @@ from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.lines import encode_message
 from replog.storage.format.trailers import TrailerFields
+from replog.storage.repairer import Repairer
 
 LOG_ID = LogId("log-1")
 NODE_ID = NodeId("0123456789abcdef")
@@ -145,7 +146,7 @@ def original(batches: int = len(SIZES)) -> Original:
         data = open_data_directory(Path(directory), Role.MASTER)
         heads, payloads = [GENESIS], list[bytes]()
         last = data.log.head.last_id
-        while (found := data.log.read_batches(heads[-1], through=last, size_max=1)) is not None:
+        while (found := data.log.recent.read(heads[-1], through=last, size_max=1)) is not None:
             heads.append(found[0])
             payloads.append(found[1])
         data.close()
@@ -254,13 +255,13 @@ def repair(data: DataDirectory, acknowledge: Acknowledge) -> None:
     """Replace each damaged range with the master's bytes."""
     known = original()
     for _ in known.files:  # a sealed segment is verified at first use, or by the scrubber
-        data.log.scrub_next()
+        data.log.scrubber.scrub_next()
     while data.log.damage:
         damage = data.log.damage[0]
         first = known.heads.index(damage.before)
         target = damage.last_id or known.heads[-1].last_id
         stop = next(index for index, head in enumerate(known.heads) if head.last_id >= target)
-        data.log.repair(damage, b"".join(known.payloads[first:stop]))
+        Repairer(data.log).repair(damage, b"".join(known.payloads[first:stop]))
         acknowledge("entry", data.log.durable.last_id)
     append_as_master(data, acknowledge)
 

@@ -1,11 +1,12 @@
 """Verify all segments in turn, to find corruption while other nodes still have an intact copy.
 
-Only one thread at a time may scrub.
+Only one thread at a time may scrub, but any thread may call `reverify`.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
@@ -20,6 +21,14 @@ POSITION_FILE_NAME: Final = "scrubber.json"
 
 class _Position(msgspec.Struct, frozen=True):
     scrubbed_id: EntryId
+
+
+class VerificationMetrics(msgspec.Struct, frozen=True):
+    """The progress of the `Scrubber`, and `SegmentSet.corruptions_found`."""
+
+    scrubbed_id: EntryId
+    scrubbed_bytes: int
+    corruptions_found: int
 
 
 class Scrubber:
@@ -40,6 +49,11 @@ class Scrubber:
         self._last_visited_id = self.scrubbed_id
         """While damage hides the rest of the log, this cycles through the intact part. The pass
         waits at `scrubbed_id`, because otherwise each repair would start it over."""
+
+    @property
+    def metrics(self) -> VerificationMetrics:
+        found = self._segment_set.corruptions_found
+        return VerificationMetrics(self.scrubbed_id, self.scrubbed_bytes, found)
 
     def store_position(self, scrubbed_id: EntryId) -> None:
         """Continue with the first segment that starts after `scrubbed_id`, also after a restart."""
@@ -69,3 +83,18 @@ class Scrubber:
             self.scrubbed_bytes += segment.stop.offset
             return None
         return next((found for found in segment_set.damage if found.segment >= segment.name), None)
+
+    def reverify(self, ids: Collection[EntryId]) -> None:
+        """Verify the segments that contain `ids` again, and record any faults as damage.
+
+        An id after the head selects the last segment. This blocks, so use a background thread.
+        """
+        segment_set = self._segment_set
+        last = segment_set.segments[-1] if segment_set.segments else None
+        last_id = segment_set.head.last_id
+        for segment in {
+            last if entry_id > last_id else segment_set.segment_containing(entry_id)
+            for entry_id in ids
+        }:
+            if segment is not None:
+                segment_set.reverify(segment)

@@ -26,6 +26,7 @@ from replog.storage.format.batches import iter_batch_spans
 from replog.storage.format.lines import format_time
 from replog.storage.format.trailers import TrailerFields
 from replog.storage.log import Log
+from replog.storage.reading.origins import read_origins
 from tests.cli.runner import invoke
 from tests.storage.logs import extend_backup, list_of_nodes
 
@@ -113,7 +114,7 @@ def test_restore_to_an_id_creates_a_new_log_of_complete_batches(backup, tmp_path
     segment_header = json.loads(header)["segment"]
     assert (segment_header["log_id"], segment_header["restored_from"]) == (state.log_id, OLD)
     with closing(Log.open(PosixFilesystem(), str(data), log_id=state.log_id)) as log:
-        assert log.origins() == {OLD: last_id}
+        assert read_origins(log.segment_set) == {OLD: last_id}
 
 
 @pytest.mark.parametrize(
@@ -275,7 +276,7 @@ def test_backup_without_its_oldest_segment_restores_from_its_first_entry(backup,
     assert state is not None
     log = Log.open(PosixFilesystem(), str(tmp_path / "data"), log_id=state.log_id)
     # the earlier entries do not count as missing
-    assert (log.first_id, log.missing_range) == (first_id, None)
+    assert (log.first_id, log.trimmer.missing_range) == (first_id, None)
     log.close()
 
 

@@ -18,9 +18,9 @@ from replog.core.retention import Retention
 from replog.node.disk.disk_jobs import DiskJobs
 from replog.node.disk.read_jobs import ReadJobs
 from replog.node.reading.completeness import Completeness
-from replog.storage import log, repair
+from replog.storage import repair, repairer
 from replog.storage.files import DataFiles
-from replog.storage.log import Log
+from replog.storage.recent_batches import RecentBatches
 from replog.storage.recovery import recovery
 from tests.simulator.planted.bug import ONLY_A_SINGLE_VOTER_RECOVERS, PlantedBug, edit
 
@@ -37,7 +37,7 @@ def ignore_unreadable_entries(patch) -> None:
 def keep_the_range_of_a_read_error(patch) -> None:
     """A node verifies damage again only if its first batch has become valid."""
     edit(recovery, "reads_differently", "damage.is_read_error", "False")(patch)
-    patch.setattr(log, "reads_differently", recovery.reads_differently)
+    patch.setattr(repairer, "reads_differently", recovery.reads_differently)
 
 
 BUGS = (
@@ -54,7 +54,7 @@ BUGS = (
     PlantedBug(
         "never check damage again",
         "R13",
-        edit(Log, "recheck_damage", "elif damage and", "elif False and"),
+        edit(repairer.Repairer, "recheck_damage", "elif damage and", "elif False and"),
         focus="fail reads",
     ),
     PlantedBug(
@@ -99,7 +99,7 @@ BUGS = (
     PlantedBug(
         "serve trimmed batches as the log start",
         "R13",
-        edit(Log, "recent_batches", "not after.last_id and self.first_id > 1", "False"),
+        edit(RecentBatches, "read_cached", "self._segment_set.first_id > 1", "False"),
         test=f"{SCENARIOS}test_corrupt_first_batch_of_a_trimmed_log_is_repaired",
     ),
     PlantedBug(

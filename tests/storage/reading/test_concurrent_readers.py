@@ -7,6 +7,9 @@ import pytest
 from replog.core.types import GENESIS, EntryId
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.batches import iter_batch_spans
+from replog.storage.reading import lookup
+from replog.storage.reading.reader import EntryReader
+from replog.storage.repairer import Repairer
 from tests.storage.logs import append, append_durably, open_log, read, stream
 
 DEADLINE_S = 60
@@ -65,7 +68,7 @@ def test_read_continues_when_its_segment_is_replaced(tmp_path):
     log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=10**7)
     heads = [append_durably(log, "x" * 100_000) for _ in range(8)]
     whole = read(log, 1, 6)
-    reader = log.reader(EntryId(1), EntryId(6))
+    reader = EntryReader(log.segment_set, first=EntryId(1), last=EntryId(6))
     begun = reader.next_chunk()
     assert begun is not None
     assert len(begun) < len(whole)
@@ -86,7 +89,7 @@ def test_readers_see_a_gapless_prefix_while_the_writer_appends(log):
 
     def read_batches():
         after, through = GENESIS, log.durable.last_id
-        while (found := log.read_batches(after, through=through, size_max=5000)) is not None:
+        while (found := log.recent.read(after, through=through, size_max=5000)) is not None:
             head, payload = found
             batches = list(iter_batch_spans(payload))
             assert batches[0].prev == after.hash
@@ -97,13 +100,13 @@ def test_readers_see_a_gapless_prefix_while_the_writer_appends(log):
     def look_around():
         last = log.durable.last_id
         for at in range(0, last, 37):
-            below, above = log.batch_boundaries_around(EntryId(at))
+            below, above = lookup.batch_boundaries_around(log.segment_set, EntryId(at))
             assert above is not None
             assert (below.last_id, above.last_id) == (at, at + 1)
-            assert log.contains(below)
+            assert lookup.contains(log.segment_set, below)
 
     def scrub():
-        assert log.scrub_next() is None
+        assert log.scrubber.scrub_next() is None
 
     stepped = [threads.run(step) for step in (read_entries, read_batches, look_around, scrub)]
     for _ in range(30):
@@ -119,7 +122,7 @@ def test_readers_of_retained_entries_are_unaffected_by_a_truncation(log, tmp_pat
     fill(log, 150)
     log.sync()
     kept = log.head
-    half_way = log.reader(EntryId(1), kept.last_id)
+    half_way = EntryReader(log.segment_set, first=EntryId(1), last=kept.last_id)
     first = half_way.next_chunk()
     threads = Threads()
 
@@ -129,14 +132,16 @@ def test_readers_of_retained_entries_are_unaffected_by_a_truncation(log, tmp_pat
     def read_batches():
         after = GENESIS
         while after != kept:
-            found = log.read_batches(after, through=kept.last_id, size_max=5000)
+            found = log.recent.read(after, through=kept.last_id, size_max=5000)
             assert found is not None
             after = found[0]
 
     def read_what_comes_and_goes():
         head = log.head
-        below, _ = log.batch_boundaries_around(EntryId(max(head.last_id - 3, 0)))
-        log.read_batches(below, through=head.last_id, size_max=500)
+        below, _ = lookup.batch_boundaries_around(
+            log.segment_set, EntryId(max(head.last_id - 3, 0))
+        )
+        log.recent.read(below, through=head.last_id, size_max=500)
 
     steps = (read_entries, read_batches, read_what_comes_and_goes)
     stepped = [threads.run(step) for step in steps]
@@ -167,18 +172,18 @@ def test_reader_opened_before_a_repair_finishes_after_it(log, tmp_path):
     path = sorted((tmp_path / "segments").iterdir())[1]
     content = path.read_bytes()
     log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=20_000)
-    reader = log.reader(EntryId(1), head.last_id)
+    reader = EntryReader(log.segment_set, first=EntryId(1), last=head.last_id)
     read_so_far = reader.next_chunk() or b""
     path.write_bytes(content[:1000] + b"?" + content[1001:])
     damage = None
     while damage is None:
-        damage = log.scrub_next()
+        damage = log.scrubber.scrub_next()
     payload = b"".join(
         batch.payload
         for batch in batches
         if damage.before.last_id < batch.head.last_id <= (damage.last_id or head.last_id)
     )
-    log.repair(damage, payload)
+    Repairer(log).repair(damage, payload)
     assert log.head == head
     while (chunk := reader.next_chunk()) is not None:
         read_so_far += chunk

@@ -161,7 +161,7 @@ def test_value_in_most_groups_is_left_to_the_scan():
 
 def test_trim_deletes_the_files_of_its_segments(built):
     disk, log = built
-    log.trim(log.trim_boundary(11))
+    log.trimmer.trim(log.trimmer.boundary(11))
     assert indexed_segments(disk) == [11, 16]
     assert log.fields.progress(21) == FieldIndexProgress(10, 0)
 
@@ -173,7 +173,7 @@ def test_trim_during_a_build_leaves_no_file(pauses_before_trim):
 
     def trim_once():
         if pause.call_count == pauses_before_trim + 1:
-            log.trim(log.trim_boundary(21))
+            log.trimmer.trim(log.trimmer.boundary(21))
 
     build_next(log, pause := Mock(side_effect=trim_once))
     assert (log.first_id, indexed_segments(disk)) == (21, [])

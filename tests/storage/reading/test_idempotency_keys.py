@@ -141,7 +141,7 @@ def test_prefetch_keeps_only_its_range_and_other_ranges_stay_readable():
 def test_prefetched_keys_of_truncated_entries_are_not_returned(is_prefetched_again):
     log = log_with_keys(6)
     prefetch(log, 1, 6)
-    log.truncate(log.batch_boundaries_around(EntryId(5))[0])
+    log.truncate(lookup.batch_boundaries_around(log.segment_set, EntryId(5))[0])
     keyed(log, ("other", "a"))
     keyed(log, ("other", "b"))
     if is_prefetched_again:
@@ -153,7 +153,7 @@ def test_prefetched_keys_of_truncated_entries_are_not_returned(is_prefetched_aga
 def test_prefetched_keys_of_trimmed_entries_are_not_returned():
     log = log_with_keys(20)
     prefetch(log, 1, 20)
-    log.trim(log._segment_set.segments[2].start.head)
+    log.trimmer.trim(log.segment_set.segments[2].start.head)
 
     assert log.keys.between(1, 20) == pairs(log.first_id, 20) != pairs(1, 20)
 

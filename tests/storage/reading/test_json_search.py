@@ -9,7 +9,7 @@ from replog.http.routes.read.conditions import parse_conditions
 from replog.storage.files import PosixFilesystem
 from replog.storage.reading import search
 from replog.storage.reading.field_conditions import FieldCondition
-from replog.storage.reading.search import SearchFilter
+from replog.storage.reading.search import SearchFilter, scan
 from tests.storage.logs import append, open_log
 from tests.support.conditions import as_field_condition, random_condition
 from tests.support.variants import slow_except
@@ -83,7 +83,9 @@ def where(*texts):
 def found_ids(log, wanted, *, is_yielding=False):
     ids, first = [], 1
     while first <= log.head.last_id:
-        matches, lines = log.scan(first, log.head.last_id, wanted, is_yielding=is_yielding)
+        matches, lines = scan(
+            log.segment_set, first, log.head.last_id, wanted, is_yielding=is_yielding
+        )
         assert [json.loads(line)["id"] for line in lines.splitlines()] == [*matches.ids]
         ids += matches.ids
         first = matches.last + 1

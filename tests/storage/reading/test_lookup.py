@@ -5,7 +5,7 @@ import pytest
 from replog.core.types import GENESIS, Head
 from replog.storage.format.lines import format_time
 from replog.storage.reading import lookup
-from replog.storage.reading.reader import CHUNK_BYTES, Page
+from replog.storage.reading.reader import CHUNK_BYTES, EntryReader, Page
 from tests.simulator.disk import SimFile
 from tests.storage.logs import TIME_MS, append, new_log, open_log, read, stream
 
@@ -22,7 +22,10 @@ def test_many_empty_batches_are_looked_up_in_one_pass(monkeypatch):
         return read_stretch(*arguments, **options)
 
     monkeypatch.setattr(lookup, "read_verified_run", counted)
-    assert log.contains_each((GENESIS, *heads, foreign)) == (*[True] * 202, False)
+    assert lookup.contains_each(log.segment_set, (GENESIS, *heads, foreign)) == (
+        *[True] * 202,
+        False,
+    )
     assert 0 < len(reads) < 20
 
 
@@ -30,14 +33,16 @@ def test_one_committed_segment_is_looked_up_without_listing_the_others(monkeypat
     _, log = new_log()
     for _ in range(20):
         append(log, "x" * 500)
-    listed = log.committed_segments(20)
+    listed = lookup.committed_segments(log.segment_set, 20)
     built, segment = [], lookup.CommittedSegment
     monkeypatch.setattr(
         lookup, "CommittedSegment", lambda *args: built.append(args) or segment(*args)
     )
 
     def look_up(committed_id, first_id):
-        return log.committed_segments(committed_id, range(first_id, first_id + 1))
+        return lookup.committed_segments(
+            log.segment_set, committed_id, range(first_id, first_id + 1)
+        )
 
     assert [look_up(20, one.first_id) for one in listed] == [(one,) for one in listed]
     assert len(built) == len(listed) > 5
@@ -86,19 +91,19 @@ def bytes_read(monkeypatch):
 def test_ids_time_and_hash_of_a_large_batch_are_found_without_reading_it(large_log, bytes_read):
     first_id = LAST_ID - BATCH_ENTRIES + 1
 
-    end = large_log.end_of_batch(first_id + 17)
-    [segment] = large_log.committed_segments(LAST_ID)
+    end = lookup.end_of_batch(large_log.segment_set, first_id + 17)
+    [segment] = lookup.committed_segments(large_log.segment_set, LAST_ID)
 
     assert (end.first_id, end.head) == (first_id, large_log.head)
     assert end.time == format_time(TIME_MS + 3)
     assert segment.end == end
-    assert large_log.first_id_since(TIME_MS + 3) == first_id
+    assert lookup.first_id_since(large_log.segment_set, TIME_MS + 3) == first_id
     assert sum(bytes_read) < 20_000
 
 
 @pytest.mark.parametrize("entry_id", [LAST_ID - BATCH_ENTRIES + 1, LAST_ID - 1234, LAST_ID])
 def test_one_entry_of_a_large_batch_is_read_without_the_others(large_log, bytes_read, entry_id):
-    page = large_log.reader(entry_id, entry_id).try_read_page()
+    page = EntryReader(large_log.segment_set, first=entry_id, last=entry_id).try_read_page()
 
     assert page == Page(b'{"id":%d,"message":"%b"}\n' % (entry_id, b"x" * 100), large_log.head.hash)
     assert sum(bytes_read) < 40_000

@@ -16,7 +16,7 @@ from replog.storage.format.lines import encode_message, format_time, parse_time
 from replog.storage.format.trailers import TRAILER_BYTES_MIN
 from replog.storage.reading import lookup
 from replog.storage.reading import reader as module
-from replog.storage.reading.reader import Page
+from replog.storage.reading.reader import EntryReader, Page
 from replog.storage.segment_index import EntryByteRange
 from replog.storage.segment_set import OpenFileCache
 from tests.simulator.disk import SimFilesystem
@@ -52,7 +52,9 @@ def test_chunk_size_does_not_depend_on_batch_size(batch_entries, monkeypatch):
     for _ in range(400 // batch_entries):
         append(log, *["message"] * batch_entries)
     log.sync()
-    _, *middle, _ = iter(log.reader(EntryId(1), EntryId(400)).next_chunk, None)
+    _, *middle, _ = iter(
+        EntryReader(log.segment_set, first=EntryId(1), last=EntryId(400)).next_chunk, None
+    )
     assert middle
     assert all(1_000 <= len(chunk) <= 2_200 for chunk in middle)
 
@@ -70,7 +72,9 @@ def test_minimum_trailer_size_matches_the_shortest_encoded_trailer():
 
 
 def read_page(log, first, last=None):
-    return log.reader(EntryId(first), EntryId(last or first)).try_read_page()
+    return EntryReader(
+        log.segment_set, first=EntryId(first), last=EntryId(last or first)
+    ).try_read_page()
 
 
 class Content:
@@ -149,14 +153,14 @@ def test_fast_path_declines_an_entry_outside_all_search_margins(monkeypatch):
 def test_active_segment_keeps_its_index_when_others_are_evicted(monkeypatch):
     monkeypatch.setattr(segment_set, "CACHED_INDEXES_MAX", 1)
     log = long_log(700)
-    while len(log._segment_set.segments) < 3:
+    while len(log.segment_set.segments) < 3:
         append_durably(log, "message")
     last = log.head.last_id
-    assert not log._segment_set.segments[-1].is_sealed
+    assert not log.segment_set.segments[-1].is_sealed
     read(log, 1, 1)
     read(log, last, last)
     read(log, last - 1, last - 1)
-    assert log._segment_set.segments[0].index is None
+    assert log.segment_set.segments[0].index is None
     read(log, 1, 1)
     assert read_page(log, last) is not None, "the active segment must keep its index"
 
@@ -181,10 +185,10 @@ def test_open_files_are_limited_and_the_least_recently_used_is_closed(monkeypatc
     monkeypatch.setattr(segment_set, "OPEN_FILES_MAX", 2)
     log = long_log(300)
     ends_of_batches(log, 5)
-    first, _, third = log._segment_set.segments[:3]
+    first, _, third = log.segment_set.segments[:3]
     for offset in (1, 2, 1, 3):
         assert read_page(log, offset) is not None
-    files = log._segment_set.open_files
+    files = log.segment_set.open_files
     assert set(files._idle) == {first, third}
     monkeypatch.setattr(files, "_open", None)  # any further open fails
     for offset in (1, 3, 3):
@@ -196,7 +200,7 @@ def test_truncated_segment_is_closed_and_no_longer_read():
     first, *_ = ends_of_batches(log, 3)
     assert read_page(log, 3) is not None
     log.truncate(first)
-    assert len(log._segment_set.open_files) == 0
+    assert len(log.segment_set.open_files) == 0
     head = append_durably(log, "another")
     assert read(log, 2) == b'{"id":2,"message":"another"}\n'
     assert read_page(log, 2) == Page(read(log, 2), head.hash)
@@ -205,7 +209,7 @@ def test_truncated_segment_is_closed_and_no_longer_read():
 def test_cached_file_closes_with_its_log_or_segment_unless_it_is_in_use(tmp_path):
     log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=10**6)
     ends_of_batches(log, 1)
-    [segment], files = log._segment_set.segments, log._segment_set.open_files
+    [segment], files = log.segment_set.segments, log.segment_set.open_files
     taken, another = files.borrow(segment), files.borrow(segment)
     files.release(segment, taken)
     files.release(segment, another)
@@ -228,7 +232,7 @@ def test_fast_path_declines_a_file_that_cannot_be_opened():
 
     log = long_log()
     append_durably(log, "one")
-    log._segment_set.open_files = OpenFileCache(refuse)
+    log.segment_set.open_files = OpenFileCache(refuse)
     assert read_page(log, 1) is None
 
 
@@ -237,9 +241,13 @@ def test_fast_path_declines_a_file_that_cannot_be_opened():
 
 def test_time_lookup_in_an_empty_log_returns_the_next_id():
     log = long_log()
-    assert log.first_id_since(TIME_MS) == log.first_id_since(-1) == 1
+    assert (
+        lookup.first_id_since(log.segment_set, TIME_MS)
+        == lookup.first_id_since(log.segment_set, -1)
+        == 1
+    )
     with pytest.raises(DamagedLogError, match="not in the log"):
-        log.end_of_batch(EntryId(1))
+        lookup.end_of_batch(log.segment_set, EntryId(1))
 
 
 def test_time_lookup_never_trusts_corrupt_data():
@@ -257,12 +265,14 @@ def test_time_lookup_never_trusts_corrupt_data():
     log = open_log(disk_with({**original.files, path: bytes(corrupt)}))
     time_ms = parse_time(batch.span.time)
     with pytest.raises(DamagedLogError):
-        log.first_id_since(time_ms)
+        lookup.first_id_since(log.segment_set, time_ms)
     assert log.damage[0].first_id == batch.span.first_id
-    assert log.first_id_since(time_ms - 1) == batch.span.first_id - 1
-    assert log.first_id_since(time_ms) == batch.span.first_id  # the corruption comes later
+    assert lookup.first_id_since(log.segment_set, time_ms - 1) == batch.span.first_id - 1
+    assert (
+        lookup.first_id_since(log.segment_set, time_ms) == batch.span.first_id
+    )  # the corruption comes later
     with pytest.raises(DamagedLogError, match="damaged range"):
-        log.end_of_batch(batch.span.first_id)
+        lookup.end_of_batch(log.segment_set, batch.span.first_id)
 
 
 # --- costs --------------------------------------------------------------------------------
@@ -306,13 +316,13 @@ def test_time_and_key_lookups_read_only_one_segment(reads):
     assert len(files_of(disk)) > 8
     log = open_log(disk)
     reads.clear()
-    assert log.first_id_since(TIME_MS + 50) == 51
+    assert lookup.first_id_since(log.segment_set, TIME_MS + 50) == 51
     assert len({name for name, _ in reads}) == 1
     reads.clear()
-    assert log.first_id_since(TIME_MS + 51) == 52  # the segment is now verified
+    assert lookup.first_id_since(log.segment_set, TIME_MS + 51) == 52  # the segment is now verified
     assert sum(size for _, size in reads) < 15_000
     reads.clear()
-    assert log.first_id_since(TIME_MS + 10_000) == 101
+    assert lookup.first_id_since(log.segment_set, TIME_MS + 10_000) == 101
     assert reads == []
     assert log.keys.between(EntryId(98), EntryId(99)) == ()
     assert len({name for name, _ in reads}) == 1
@@ -332,7 +342,7 @@ def test_replication_reads_the_log_about_once_for_any_batch_size(reads, size, *,
         read(log)  # verifies the whole log
     reads.clear()
     read_batches = partial(
-        lookup.read_batches, log._segment_set, through=log.head.last_id, size_max=25_000
+        lookup.read_batches, log.segment_set, through=log.head.last_id, size_max=25_000
     )
     log_bytes, after = 0, GENESIS
     while after != log.head:
@@ -370,6 +380,6 @@ def distances(log):
     """Return the distances between the points of the sparse indexes."""
     return [
         after - before
-        for one in log._segment_set.segments
+        for one in log.segment_set.segments
         for before, after in pairwise([*one.index._offsets, one.stop.offset])
     ]

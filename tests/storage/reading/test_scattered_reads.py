@@ -23,7 +23,7 @@ def stored():
 
 
 def read_ids(log, ids, topic="*"):
-    lines, last_id = log.lines_for_ids(topic, ids)
+    lines, last_id = log.metadata.lines(topic, ids)
     found = [json.loads(line)["id"] for line in lines.splitlines()]
     assert found[-1] == last_id
     return found
@@ -73,5 +73,5 @@ def test_few_entries_of_a_block_are_read_wherever_they_lie():
         )
     for first in range(1, len(expected) - 2):
         ids = random.choice([[first], [first, first + 1], [first, first + 3]])
-        lines, _ = log.lines_for_ids("*", ids)
+        lines, _ = log.metadata.lines("*", ids)
         assert [*map(json.loads, lines.splitlines())] == [expected[one - 1] for one in ids]

@@ -9,7 +9,7 @@ import pytest
 from replog.core.errors import DamagedLogError
 from replog.storage.files import PosixFilesystem
 from replog.storage.reading import search
-from replog.storage.reading.search import SearchFilter
+from replog.storage.reading.search import SearchFilter, scan
 from tests.storage.logs import append, open_log
 
 PIECES = ("n", "\n", "\\", '"', "ü", "\x01", "u0001", "id", "1", "}", "word", "Ü", "ß", "Word", "É")
@@ -56,8 +56,8 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
         found, search_filter = [], SearchFilter(by, text, ignores_case=fold is not str)
         while first <= last:
             remaining = among and [entry_id for entry_id in among if entry_id >= first]
-            matches, lines = log.scan(
-                first, last, search_filter, remaining, is_yielding=first % 4 == 0
+            matches, lines = scan(
+                log.segment_set, first, last, search_filter, remaining, is_yielding=first % 4 == 0
             )
             step = [*map(json.loads, lines.splitlines())]
             assert [entry["id"] for entry in step] == [*matches.ids]
@@ -75,11 +75,11 @@ def test_scan_reports_lines_that_were_overwritten_after_verification(
     monkeypatch.setattr(search, "SHORT_LINE_BYTES", short_line)
     log = open_log(PosixFilesystem(), directory=str(tmp_path))
     append(log, "one", "two", "three")
-    assert len(log.scan(1, 3, SearchFilter(contains="t"))[0].ids) == 2
+    assert len(scan(log.segment_set, 1, 3, SearchFilter(contains="t"))[0].ids) == 2
     [path] = tmp_path.rglob("*.ndjson")
     with path.open("r+b") as file:
         file.seek(path.read_bytes().index(b"one"))
         file.write(garbage)
     with pytest.raises(DamagedLogError):
-        log.scan(1, 3, SearchFilter(contains="t"))
+        scan(log.segment_set, 1, 3, SearchFilter(contains="t"))
     log.close()

@@ -19,7 +19,7 @@ from replog.core.types import EntryId
 from replog.storage.files import DataFiles, PosixFilesystem
 from replog.storage.format.entry_metadata import TOPIC_FIELD_ONLY
 from replog.storage.format.lines import encode_message, parse_header
-from replog.storage.reading import metadata_reader, topic_table
+from replog.storage.reading import lookup, metadata_reader, topic_table
 from replog.storage.reading import topic_index as module
 from replog.storage.reading.topic_index import (
     INDEX_FILE_NAME,
@@ -27,6 +27,7 @@ from replog.storage.reading.topic_index import (
     Topic,
     TopicsNotReadyError,
 )
+from replog.storage.repairer import Repairer
 from tests.storage.logs import LOG_ID, append, open_log
 from tests.support import format1
 from tests.support.previous_release import RELEASE_COMMITS, extract_previous_release
@@ -85,14 +86,14 @@ class Topical:
 
     def cut(self, last_id):
         """Truncate the log after an entry, possibly removing indexed entries."""
-        self.log.truncate(self.log.batch_boundaries_around(EntryId(last_id))[0])
+        self.log.truncate(lookup.batch_boundaries_around(self.log.segment_set, EntryId(last_id))[0])
         self.truth = {
             name: [one for one in ids if one <= last_id] for name, ids in self.truth.items()
         }
 
     def trim(self):
-        segments = self.log._segment_set.segments
-        self.log.trim(segments[len(segments) // 2].start.head)
+        segments = self.log.segment_set.segments
+        self.log.trimmer.trim(segments[len(segments) // 2].start.head)
 
     def catch_up(self, last_id=None):
         last = self.log.head.last_id if last_id is None else EntryId(last_id)
@@ -263,7 +264,7 @@ def test_topic_read_of_a_long_log_keeps_no_more_memory_than_the_caches_allow(
     try:
         for first in range(1, 30_000, 1000):
             ids = topical.log.topics.ids("busy", first, 30_000, count=10)
-            assert topical.log.lines_for_ids("busy", ids, TOPIC_FIELD_ONLY)[1] == first + 9
+            assert topical.log.metadata.lines("busy", ids, TOPIC_FIELD_ONLY)[1] == first + 9
         kept_bytes, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -301,7 +302,7 @@ def test_trim_visits_only_the_topics_that_lose_entries(topical):
     topical.put(*(f"t{number:04}" for number in range(3000)))
     topical.put("new")
     topical.catch_up()
-    topical.log.trim(topical.log._segment_set.segments[1].start.head)
+    topical.log.trimmer.trim(topical.log.segment_set.segments[1].start.head)
 
     topical.catch_up()
 
@@ -361,13 +362,13 @@ def test_segment_that_is_restored_during_the_deletion_of_its_rows_is_indexed(top
     topical.catch_up()
     path, content = topical.segments[0], topical.segments[0].read_bytes()
     path.unlink()
-    topical.log._segment_set.drop_deleted_segments()
+    topical.log.segment_set.drop_deleted_segments()
     topical.fill(Random(5), 10)
     topical.catch_up()
     for _ in range(steps):
         assert not topical.log.topics.delete_trimmed()
 
-    topical.log.repair(topical.log.missing_range, content)
+    Repairer(topical.log).repair(topical.log.trimmer.missing_range, content)
 
     assert topical.log.first_id == 1
     topical.check()
@@ -642,7 +643,7 @@ def test_outdated_copy_under_a_newer_wal_changes_no_answer(make_topical, tmp_pat
         topical.reopen()  # This moves the pages of the WAL into the file.
         copies.append(topical.path.read_bytes())
     if wal_has == "a trim":
-        topical.log.trim(topical.log._segment_set.segments[1].start.head)
+        topical.log.trimmer.trim(topical.log.segment_set.segments[1].start.head)
         topical.catch_up()
         assert topical.log.topics.delete_trimmed()
     else:
@@ -788,7 +789,7 @@ def test_valid_index_file_is_reused(topical):
     topical.check()
     topical.reopen()
     topical.log.topics.advance(EntryId(1))
-    segments = topical.log._segment_set.segments
+    segments = topical.log.segment_set.segments
     assert all(each.index is None for each in segments[:-2])
     topical.check()
 
@@ -803,7 +804,7 @@ def test_indexing_skips_segments_before_the_first_topic(topical):
     assert since == sorted(since)
     topical.reopen()
     topical.check()
-    for each in topical.log._segment_set.segments:
+    for each in topical.log.segment_set.segments:
         assert (each.index is not None) == (each.stop.head.last_id >= 32)
 
 
@@ -815,12 +816,12 @@ def test_restored_segments_are_indexed_again(topical):
     topical.check()
     first = topical.segments[0].read_bytes()
     topical.segments[0].unlink()
-    topical.log._segment_set.drop_deleted_segments()
+    topical.log.segment_set.drop_deleted_segments()
     assert topical.log.first_id > 1
     topical.check()
-    missing = topical.log.missing_range
+    missing = topical.log.trimmer.missing_range
     assert missing is not None
-    topical.log.repair(missing, first)
+    Repairer(topical.log).repair(missing, first)
     assert topical.log.first_id == 1
     topical.check()
 
@@ -832,9 +833,9 @@ def test_segment_sealed_by_an_empty_batch_is_a_separate_piece(topical):
         topical.put("a", "b")
         topical.catch_up()
         append(log, members=Members(number, (), EntryId(1)))
-        assert log._segment_set.segments[-1].is_sealed
+        assert log.segment_set.segments[-1].is_sealed
         topical.check()
-    log.trim(log._segment_set.segments[2].start.head)
+    log.trimmer.trim(log.segment_set.segments[2].start.head)
     topical.check()
     topical.reopen()
     topical.check()
@@ -874,13 +875,13 @@ def test_retry_must_match_the_topics_as_well_as_the_messages(topical):
 def test_entries_are_returned_with_their_topic(topical):
     topical.put("a", None)
     topical.put('ü"', "a")
-    lines, last_id = topical.log.lines_for_ids("a", [EntryId(1), EntryId(4)])
+    lines, last_id = topical.log.metadata.lines("a", [EntryId(1), EntryId(4)])
     assert [json.loads(line) for line in lines.splitlines()] == [
         {"id": 1, "message": 'no ,"topics":{ a', "topic": "a"},
         {"id": 4, "message": 'no ,"topics":{ a', "topic": "a"},
     ]
     assert last_id == 4
-    lines, last_id = topical.log.lines_for_range(EntryId(2), EntryId(3), TOPIC_FIELD_ONLY)
+    lines, last_id = topical.log.metadata.lines("*", range(2, 4), TOPIC_FIELD_ONLY)
     assert [json.loads(line).get("topic") for line in lines.splitlines()] == [None, 'ü"']
     assert last_id == 3
 
@@ -892,8 +893,8 @@ def test_topics_whose_names_contain_each_other_are_distinguished(topical):
         for other in range(1, len(names) + 1):
             if other != entry_id:
                 with pytest.raises(TopicsNotReadyError):
-                    topical.log.lines_for_ids(name, [EntryId(other)])
-        lines, _ = topical.log.lines_for_ids(name, [EntryId(entry_id)])
+                    topical.log.metadata.lines(name, [EntryId(other)])
+        lines, _ = topical.log.metadata.lines(name, [EntryId(entry_id)])
         assert json.loads(lines)["topic"] == name
 
 
@@ -901,7 +902,7 @@ def test_large_entries_are_returned_in_bounded_chunks(topical):
     ids = [EntryId(one) for one in range(1, 6)]
     for one in ids:
         append(topical.log, "x" * 200_000, topics={"a": [one]})
-    lines, last_id = topical.log.lines_for_ids("a", ids)
+    lines, last_id = topical.log.metadata.lines("a", ids)
     assert last_id == lines.count(b"\n") <= 2
 
 
@@ -912,7 +913,7 @@ def test_corruption_after_verification_is_reported_or_the_data_is_read_again(top
     [path] = topical.segments
     path.write_bytes(path.read_bytes().replace(b'{"a":', b'{"a\x00:'))
     with pytest.raises(StorageError):
-        topical.log.lines_for_ids("a", [EntryId(1)])
+        topical.log.metadata.lines("a", [EntryId(1)])
     assert topical.log.damage
     with pytest.raises(DamagedLogError):
-        topical.log.lines_for_ids("a", [EntryId(1)])
+        topical.log.metadata.lines("a", [EntryId(1)])

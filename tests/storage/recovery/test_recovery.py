@@ -13,8 +13,10 @@ import pytest
 from replog.core.errors import EntriesTrimmedError, StorageError
 from replog.core.types import GENESIS, EntryId
 from replog.storage.files import DataFiles, FileRange
+from replog.storage.reading import lookup
 from replog.storage.recovery import scan
 from replog.storage.recovery.recovery import are_marks_lost
+from replog.storage.repairer import Repairer
 from tests.simulator.disk import SimFilesystem
 from tests.storage.faults import Call, FaultyFilesystem, never, nth
 from tests.storage.logs import (
@@ -384,10 +386,10 @@ def test_log_without_its_oldest_segments_can_be_read_and_appended_to(number):
     with pytest.raises(EntriesTrimmedError, match=f"begins with entry {missing + 1}"):
         read(log, missing)
     for at in range(missing):
-        below, above = log.batch_boundaries_around(EntryId(at))
+        below, above = lookup.batch_boundaries_around(log.segment_set, EntryId(at))
         assert (below.last_id, above) == (missing, ORIGINAL.heads[ORIGINAL.heads.index(below) + 1])
     for head in ORIGINAL.heads[1:]:
-        assert log.contains(head) == (head.last_id >= missing)
+        assert lookup.contains(log.segment_set, head) == (head.last_id >= missing)
     assert log.keys.between(EntryId(1), END.last_id) == ()
     append_durably(log, "and on")
     log.close()
@@ -409,7 +411,7 @@ def test_running_log_notices_deleted_segments():
     disk, log = opened(ORIGINAL.files)
     for path in (FIRST, SECOND):
         disk.remove(path)
-    assert log.scrub_next() is None
+    assert log.scrubber.scrub_next() is None
     assert (log.damage, missing_id(log)) == ((), missing)
     append_durably(log, "and on")
     assert read(log).startswith(ORIGINAL.lines(END.last_id, behind=missing))
@@ -423,7 +425,9 @@ def test_empty_log_starts_at_the_first_replicated_batch():
     log.sync()
     assert files_of(disk) == {path: files[path] for path in files if path.startswith(SEGMENTS)}
     assert (log.head, missing_id(log)) == (source.head, missing)
-    log.truncate(log.batch_boundaries_around(missing)[0])  # truncating to the log start empties it
+    log.truncate(
+        lookup.batch_boundaries_around(log.segment_set, missing)[0]
+    )  # truncating to the log start empties it
     assert files_of(disk) == {}
     assert open_log(disk).head == GENESIS
 
@@ -433,7 +437,7 @@ def test_quarantining_a_corrupt_first_segment_keeps_the_later_ones():
     _, missing = without_first(1)
     disk, log = opened(spoiled)
     assert log.damage
-    log.quarantine_damage()
+    Repairer(log).quarantine_damage()
     assert (log.damage, log.head, missing_id(log)) == ((), END, missing)
     assert read(log) == ORIGINAL.lines(END.last_id, behind=missing)
     assert spoiled[FIRST] in everything(disk).values(), "in the quarantine"

@@ -28,6 +28,7 @@ from replog.storage.node_state import (
     store_node_state,
 )
 from replog.storage.recovery.recovery import are_marks_lost
+from replog.storage.repairer import Repairer
 from replog.storage.reserve import SpaceReserve
 from replog.storage.retention_reports import RetentionReportsFile
 
@@ -209,9 +210,11 @@ class DataDirectory:
     def trim(self, first_id: EntryId, bytes_max: int | None = None) -> bool:
         """Delete the segments before the one that holds `first_id`, and record that as a trim.
 
-        Returns False if files remain after `bytes_max`. Raises: as `update_state` and `Log.trim`.
+        Returns False if files remain after `bytes_max`.
+
+        Raises: as `update_state` and `Trimmer.trim`.
         """
-        start = self.log.trim_boundary(first_id)
+        start = self.log.trimmer.boundary(first_id)
         if start is not None and start.last_id < self.log.first_id - 1:
             return True  # A later trim is still deleting these files, and its point must stay.
         if start is not None and start.last_id:
@@ -219,9 +222,9 @@ class DataDirectory:
                 self.update_state(
                     trim_point=TrimPoint(start.last_id, start.epoch, start.hash.hex())
                 )
-            if not self.log.trim(start, bytes_max):
+            if not self.log.trimmer.trim(start, bytes_max):
                 return False
-        self.log.trimmed_id = max(self.log.trimmed_id, EntryId(first_id - 1))
+        self.log.trimmer.trimmed_id = max(self.log.trimmer.trimmed_id, EntryId(first_id - 1))
         return True
 
     @property
@@ -307,10 +310,10 @@ def open_directory(
         if set(passed_flags) - set(applied_flags):
             # Damage that turned up only later would leave the cluster without a master again, and
             # the flag would be spent.
-            log.verify_all()
+            Repairer(log).verify_all()
         accept_loss = "accept-loss" in passed_flags and "accept-loss" not in applied_flags
         if accept_loss:
-            log.quarantine_damage()
+            Repairer(log).quarantine_damage()
         # The commit index may come from the last trailer. The node serves entries up to it, so it
         # must not be forgotten if that batch is truncated.
         log.store_commit_mark(min(log.known_committed, log.durable.last_id))

@@ -52,12 +52,13 @@ from replog.core.events import (
 )
 from replog.core.types import NO_ENTRY, EntryId, Head, LogId, MissingTail
 from replog.node.disk.directory import DataDirectory
-from replog.storage.files import is_disk_full
+from replog.storage.files import NOT_IN_MASTER_LABEL, UNCOMMITTED_LABEL, is_disk_full
 from replog.storage.format.batches import BadBatch, ChainDivergedError
 from replog.storage.format.lines import SizeLimitError
 from replog.storage.format.trailers import NO_KEYS, SALT_BYTES, TrailerFields
-from replog.storage.log import MISSING_SEGMENTS_REASON
+from replog.storage.repairer import Repairer
 from replog.storage.reserve import RECOVERY_BYTES
+from replog.storage.trimmer import MISSING_SEGMENTS_REASON
 
 _log = logging.getLogger("replog.node")
 
@@ -182,6 +183,7 @@ class DiskJobs:
         """`wall_ms` and `random_bytes` supply the time and the salt of each new batch."""
         self._directory = directory
         self._log = directory.log
+        self._repairer = Repairer(directory.log)
         self._wall_ms = wall_ms
         self._random_bytes = random_bytes
         self._members = directory.log.latest_membership_record
@@ -208,7 +210,7 @@ class DiskJobs:
             # This job supersedes earlier `StoreTailLoss` jobs.
             self._latest_job_by_type[StoreTailLoss] = job
         elif isinstance(job, Trim):
-            return not (self._is_trimming or self._log.is_trimmed(job.first_id))
+            return not (self._is_trimming or self._log.trimmer.is_trimmed(job.first_id))
         return True
 
     def run(self, job: DiskJob) -> DiskStep:
@@ -404,8 +406,9 @@ class DiskJobs:
                     self._directory.store_tail_loss(loss)
                 if is_trimmed:
                     self._record_resync()
+                label = UNCOMMITTED_LABEL if is_uncommitted else NOT_IN_MASTER_LABEL
                 truncate = partial(
-                    self._log.truncate, to, is_trimmed=is_trimmed, is_uncommitted=is_uncommitted
+                    self._log.truncate, to, quarantine_label=None if is_trimmed else label
                 )
                 try:
                     report = self._reserve.write_within(truncate)
@@ -441,7 +444,7 @@ class DiskJobs:
         is_diverged, replaced = False, None
         before, first_id_before = self._log.damage_report, self._log.first_id
         try:
-            self._log.repair(job.damage, payload)
+            self._repairer.repair(job.damage, payload)
             replaced = job.damage.before
         except SyncFailedError:
             raise
@@ -450,7 +453,7 @@ class DiskJobs:
         # Check the disk itself: unreadable bytes may have become readable, and newly written ones
         # may still be unreadable.
         result: Event = RepairStored(job.damage)
-        if self._log.is_still_damaged(job.damage):
+        if self._repairer.is_still_damaged(job.damage):
             result = RepairFailed(job.damage, reason, is_diverged)
         elif job.damage.reason == MISSING_SEGMENTS_REASON and self._log.first_id < first_id_before:
             ids = self._log.first_id, first_id_before - 1
@@ -461,7 +464,7 @@ class DiskJobs:
         """Check the damage again. If all nodes had the same read error, none could repair it."""
         before = self._log.damage_report
         try:
-            self._log.recheck_damage()
+            self._repairer.recheck_damage()
         except SyncFailedError:
             raise
         except StorageError as error:

@@ -36,6 +36,7 @@ from replog.core.leader.progress import FRAME_BYTES
 from replog.core.messages import FETCH_BYTES_MAX, Batches, Damage, FetchEnd, ProbeResponse
 from replog.core.types import GENESIS, EntryId, Head
 from replog.storage.log import Log
+from replog.storage.reading import lookup
 
 _log = logging.getLogger("replog.node")
 
@@ -93,7 +94,9 @@ class ReadJobs:
 
     def read_recent(self, job: SendBatches) -> BatchesRead | None:
         """Return the batches if they are in memory. Otherwise the job needs a `read`."""
-        batches = self._log.recent_batches(job.after, through=job.through, size_max=job.size_max)
+        batches = self._log.recent.read_cached(
+            job.after, through=job.through, size_max=job.size_max
+        )
         return None if batches is None else _batches_read(job, *batches)
 
     def read(self, job: ReadJob) -> ReadResult:
@@ -139,7 +142,7 @@ class ReadJobs:
         that job's other events, and the core would take a truncated log for a repaired one.
         """
         events: list[Event] = []
-        missing = self._log.missing_range
+        missing = self._log.trimmer.missing_range
         if missing != self._reported_missing:
             self._reported_missing = missing
             events.append(LogStartChanged(missing))
@@ -153,16 +156,18 @@ class ReadJobs:
         log = self._log
         match job:
             case SendBatches():
-                batches = log.read_batches(job.after, through=job.through, size_max=job.size_max)
+                batches = log.recent.read(job.after, through=job.through, size_max=job.size_max)
                 return () if batches is None else (_batches_read(job, *batches),)
             case AnswerFetch():
                 return [Send(job.link, message) for message in self._fetch_response(job)]
             case AnswerProbe(link, id):
-                below, above = log.batch_boundaries_around(id)
-                response = ProbeResponse(id, below, above, log.earlier_heads_at_same_id(below))
+                below, above = lookup.batch_boundaries_around(log.segment_set, id)
+                response = ProbeResponse(
+                    id, below, above, lookup.earlier_heads_at_same_id(log.segment_set, below)
+                )
                 return (Send(link, response),)
             case FindHeads(link, heads):
-                return (HeadsFound(link, heads, log.contains_each(heads)),)
+                return (HeadsFound(link, heads, lookup.contains_each(log.segment_set, heads)),)
             case LoadKeys():
                 return (KeysLoaded(log.keys.between(job.first_id, job.last_id), job.generation),)
             case CheckDuplicateKeys():
@@ -174,7 +179,7 @@ class ReadJobs:
                 )
                 return (DuplicateKeysChecked(job.request, *found, job.generation),)
             case ReverifyBatches(ids):
-                log.reverify(ids)
+                log.scrubber.reverify(ids)
                 return ()
             case _:
                 assert_never(job)
@@ -190,8 +195,8 @@ class ReadJobs:
 
     def _fetched_batches(self, job: AnswerFetch) -> list[Batches] | None:
         """Return the batches after the requested start; None if that is not in this log."""
-        after = job.after or self._log.start_of_segment(job.through)
-        if after is None or not self._log.contains(after):
+        after = job.after or self._log.segment_set.start_of_segment(job.through)
+        if after is None or not lookup.contains(self._log.segment_set, after):
             return None
         batches: list[Batches] = []
         remaining_bytes = job.size_max
@@ -199,7 +204,7 @@ class ReadJobs:
         # empty batches after that entry. They may double its size.
         while remaining_bytes > (-FETCH_BYTES_MAX if after.last_id == job.through else 0):
             size_max = min(remaining_bytes, FRAME_BYTES) if remaining_bytes > 0 else FRAME_BYTES
-            run = self._log.read_batches(after, through=job.through, size_max=size_max)
+            run = self._log.recent.read(after, through=job.through, size_max=size_max)
             if run is None:
                 break
             head, payload = run

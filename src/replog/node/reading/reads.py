@@ -11,10 +11,11 @@ from typing import Final, TypeVar
 
 from replog.core.errors import ReplogError
 from replog.core.types import NO_ENTRY, EntryId
-from replog.storage.log import Log, VerificationMetrics
-from replog.storage.reading.lookup import CommittedSegment
-from replog.storage.reading.origins import Origins
-from replog.storage.reading.reader import CHUNK_BYTES, Page
+from replog.storage.log import Log
+from replog.storage.reading import lookup
+from replog.storage.reading.origins import Origins, read_origins
+from replog.storage.reading.reader import CHUNK_BYTES, EntryReader, Page
+from replog.storage.scrubber import VerificationMetrics
 
 SMALL_PAGE_ENTRIES: Final = 1000
 SLOW_READ_THRESHOLD_S: Final = 0.005
@@ -76,7 +77,8 @@ class AsyncLogReader:
     ) -> None:
         """`disk_busy_s` returns how long the current disk job has been running."""
         self._disk_busy_s = disk_busy_s
-        self._disk_log = log
+        self._segment_set = log.segment_set
+        self._scrubber = log.scrubber
         self._threads = threads
         self._stopping = stopping
         self._slow_reads = 0
@@ -84,12 +86,12 @@ class AsyncLogReader:
 
     @property
     def verification_metrics(self) -> VerificationMetrics:
-        return self._disk_log.verification_metrics
+        return self._scrubber.metrics
 
     @property
     def log_bytes(self) -> int:
         """The size of the log's segments up to any damage."""
-        return self._disk_log.size
+        return self._segment_set.size
 
     def try_read_page(self, first: EntryId, last: EntryId) -> Page | None:
         """Read a small page on the event loop, or return None if the caller must use `read`."""
@@ -98,7 +100,7 @@ class AsyncLogReader:
             return None
         if self._disk_busy_s() >= DISK_RESPONSIVE_THRESHOLD_S:
             return None
-        page = self._disk_log.reader(first, last).try_read_page()
+        page = EntryReader(self._segment_set, first=first, last=last).try_read_page()
         self._record_read_time(started, time.monotonic())
         return page
 
@@ -116,7 +118,7 @@ class AsyncLogReader:
             DamagedLogError: part of the range is corrupt. The chunks yielded are intact.
             ReadInterruptedError: the node stopped before the end of the range.
         """
-        reader = self._disk_log.reader(first, last)
+        reader = EntryReader(self._segment_set, first=first, last=last)
         pending_read: Future[bytes | None] | None = None
         try:
             while not self._stopping.is_set():
@@ -144,27 +146,30 @@ class AsyncLogReader:
 
     def _hash_at(self, id: EntryId) -> bytes:
         """Read the hash with one small read if possible, or else look up the batch."""
-        page = self._disk_log.reader(id, id).try_read_page()
-        return self._disk_log.end_of_batch(id).head.hash if page is None else page.hash
+        page = EntryReader(self._segment_set, first=id, last=id).try_read_page()
+        return lookup.end_of_batch(self._segment_set, id).head.hash if page is None else page.hash
 
     async def origins(self) -> Origins:
         """Return the logs that this one was restored from. Raises: StorageError."""
-        return await self._run_in_thread(self._disk_log.origins)
+        return await self._run_in_thread(partial(read_origins, self._segment_set))
 
     async def key_of(self, id: EntryId) -> str | None:
         """Return the idempotency key of a stored entry, if it has one. Raises: DamagedLogError."""
-        return await self._run_in_thread(partial(self._disk_log.key_of, id))
+        batch = await self._run_in_thread(partial(lookup.batch_of, self._segment_set, id))
+        return batch.keys.get(id)
 
     async def first_id_since(self, time_ms: int, through: EntryId = NO_ENTRY) -> EntryId:
         """Return the first id stored at or after `time_ms`; see `lookup.first_id_since`."""
-        return await self._run_in_thread(partial(self._disk_log.first_id_since, time_ms, through))
+        return await self._run_in_thread(
+            partial(lookup.first_id_since, self._segment_set, time_ms, through)
+        )
 
     async def segments(
         self, committed_id: EntryId, first_ids: range
-    ) -> tuple[CommittedSegment, ...]:
-        """Return the result of `Log.committed_segments`. Raises: DamagedLogError."""
+    ) -> tuple[lookup.CommittedSegment, ...]:
+        """Return the result of `lookup.committed_segments`. Raises: DamagedLogError."""
         return await self._run_in_thread(
-            partial(self._disk_log.committed_segments, committed_id, first_ids)
+            partial(lookup.committed_segments, self._segment_set, committed_id, first_ids)
         )
 
     async def segment(
@@ -176,7 +181,7 @@ class AsyncLogReader:
                 raise ReadInterruptedError("the node is stopping; try again when it is back")
             end = min(start + CHUNK_BYTES, stop)
             yield await self._run_in_thread(
-                partial(self._disk_log.read_segment, first_id, start, end)
+                partial(lookup.read_segment, self._segment_set, first_id, start, end)
             )
             start = end
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Executor
 from functools import partial
 from itertools import groupby
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from replog.core.effects import FindTopicLastId
 from replog.core.errors import EntriesTrimmedError, ReplogError
@@ -24,8 +24,9 @@ from replog.storage.format.entry_metadata import MetadataFields
 from replog.storage.log import Log
 from replog.storage.reading.field_index import Candidates
 from replog.storage.reading.field_table import Term
-from replog.storage.reading.search import Matches, SearchFilter, ids_between
+from replog.storage.reading.search import Matches, SearchFilter, check_candidates, ids_between, scan
 from replog.storage.reading.topic_index import (
+    MATCH_ALL_FILTER,
     IndexBehindError,
     IndexDamagedError,
     Topic,
@@ -168,11 +169,11 @@ class TopicReader:
 
     def _look_up_last_ids(self, effects: Sequence[FindTopicLastId]) -> list[TopicLastIdFound]:
         # Check twice, because segments may go missing or be restored during the query.
-        missing_before = self._disk_log.missing_range
+        missing_before = self._disk_log.trimmer.missing_range
         last_ids: list[EntryId] = []
         for end_id, group in groupby(effects, key=lambda effect: effect.last_id):
             last_ids += self._index.last_ids_of_topics([one.topic for one in group], end_id)
-        ranges = (missing_before, self._disk_log.missing_range)
+        ranges = (missing_before, self._disk_log.trimmer.missing_range)
         missing_ids = [missing.last_id for missing in ranges if missing and missing.last_id]
         return [
             TopicLastIdFound(one.topic, last_id, one.generation)
@@ -206,7 +207,7 @@ class TopicReader:
 
     def end_of_segment(self, first: EntryId, last: EntryId) -> EntryId:
         """Return the highest id up to `last` that is in the same segment as `first`."""
-        return min(last, self._disk_log.end_of_segment(first) or last)
+        return min(last, self._disk_log.segment_set.end_of_segment(first) or last)
 
     def raise_if_stopping(self) -> None:
         if self._stopping.is_set():
@@ -216,7 +217,8 @@ class TopicReader:
         self, first: EntryId, last: EntryId, fields: MetadataFields
     ) -> tuple[bytes, EntryId]:
         """Read a prefix of the range. Return the lines and the last id read."""
-        read = partial(self._disk_log.lines_for_range, first, last, fields)
+        ids = cast("Sequence[EntryId]", range(first, last + 1))
+        read = partial(self._disk_log.metadata.lines, MATCH_ALL_FILTER, ids, fields)
         return await self._run_in_thread(read)
 
     async def lines(
@@ -235,8 +237,9 @@ class TopicReader:
         is_yielding: bool = False,
     ) -> tuple[Matches, bytes]:
         """Run one step of a search in a thread; see `search.scan`."""
+        segment_set = self._disk_log.segment_set
         return await self._run_search_step(
-            partial(self._disk_log.scan, first, last, search_filter, among, is_yielding=is_yielding)
+            partial(scan, segment_set, first, last, search_filter, among, is_yielding=is_yielding)
         )
 
     async def check_candidates(
@@ -244,7 +247,7 @@ class TopicReader:
     ) -> tuple[Matches, bytes]:
         """Run one step of a search that reads only `ids`; see `search.check_candidates`."""
         return await self._run_search_step(
-            partial(self._disk_log.check_candidates, first, last, search_filter, ids)
+            partial(check_candidates, self._disk_log.metadata, first, last, search_filter, ids)
         )
 
     async def candidates(self, terms: Sequence[Term], first: EntryId, last: EntryId) -> Candidates:
@@ -289,7 +292,7 @@ class TopicReader:
         self, topic: str, ids: Sequence[EntryId], fields: MetadataFields
     ) -> tuple[bytes, EntryId]:
         try:
-            return self._disk_log.lines_for_ids(topic, ids, fields)
+            return self._disk_log.metadata.lines(topic, ids, fields)
         except TopicsNotReadyError:
             self._index.discard()
             raise

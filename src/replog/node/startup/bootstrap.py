@@ -22,6 +22,7 @@ from replog.core.write_concern import WriteConcern
 from replog.credentials.files import SHARED_TOKENS
 from replog.node.disk.directory import DataDirectory
 from replog.storage.log import Log
+from replog.storage.reading import lookup
 
 _log = logging.getLogger("replog.node")
 
@@ -113,7 +114,7 @@ def stored_state(directory: DataDirectory) -> StoredState:
         members=directory.with_current_url_scheme(log.latest_membership_record),
         member_urls=state.members,
         max_membership_number=state.list_number,
-        trimmed_id=log.trimmed_id,
+        trimmed_id=log.trimmer.trimmed_id,
         has_lost_tail=state.is_loss_unsettled,
         consumers=log.consumers.all,
     )
@@ -128,7 +129,7 @@ def initial_visible_id(log: Log) -> EntryId:
     """
     committed_id = EntryId(min(log.known_committed, log.durable.last_id))
     try:
-        below, _ = log.batch_boundaries_around(committed_id)
+        below, _ = lookup.batch_boundaries_around(log.segment_set, committed_id)
     except DamagedLogError:
         return NO_ENTRY
     return below.last_id

@@ -347,7 +347,7 @@ def batches_at(
     return retry_if_replaced(attempt)
 
 
-def first_id_since(segment_set: SegmentSet, time_ms: int, through: EntryId) -> EntryId:
+def first_id_since(segment_set: SegmentSet, time_ms: int, through: EntryId = NO_ENTRY) -> EntryId:
     """Return the first id appended at or after `time_ms`, or the next id if there is none.
 
     This reads the batches between two index points.

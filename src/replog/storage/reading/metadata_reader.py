@@ -22,6 +22,7 @@ from replog.core.errors import StorageError
 from replog.core.types import EntryId
 from replog.storage.format.batches import BatchBoundary
 from replog.storage.format.entry_metadata import (
+    TOPIC_FIELD_ONLY,
     TOPIC_FIELD_PREFIX,
     EntryMetadata,
     MetadataFields,
@@ -147,7 +148,7 @@ class MetadataReader:
         """A cache of large trailers by batch hash, which a truncation cannot make stale."""
 
     def lines(
-        self, topic: str, ids: Sequence[EntryId], fields: MetadataFields
+        self, topic: str, ids: Sequence[EntryId], fields: MetadataFields = TOPIC_FIELD_ONLY
     ) -> tuple[bytes, EntryId]:
         """Read a prefix of the ascending `ids`. Return the entry lines and the last id read.
 

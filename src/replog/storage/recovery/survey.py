@@ -64,7 +64,7 @@ class LogSurvey:
     """The valid data, gaps and tail found in the segment files.
 
     Attributes:
-        log_start: the boundary at the log start; see `Log.missing_range`.
+        log_start: the boundary at the log start; see `Trimmer.missing_range`.
         runs: all valid runs, in order.
         segments: the intact part of the log, from the log start to the first gap.
         end: the end of the intact part.

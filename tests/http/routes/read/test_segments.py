@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from replog.http.routes.read import segments
+from replog.storage.reading import lookup
 from tests.storage.logs import append_durably, new_log
 
 
@@ -27,7 +28,7 @@ class NodeOfLog:
         return SimpleNamespace(visible_id=self.log.head.last_id)
 
     async def segments(self, committed_id, first_ids):
-        return self.log.committed_segments(committed_id, first_ids)
+        return lookup.committed_segments(self.log.segment_set, committed_id, first_ids)
 
 
 async def listed(segment_list):
@@ -42,16 +43,16 @@ async def test_list_follows_appends_trims_truncations_and_a_replaced_log():
         log = node.log
         assert await listed(segment_list) == [
             (one.first_id, one.end.offset, one.end.head.hash.hex(), one.is_sealed)
-            for one in log.committed_segments(log.head.last_id)
+            for one in lookup.committed_segments(log.segment_set, log.head.last_id)
         ]
         if step % 50 == 49:
             node.log = NodeOfLog(log.head.last_id, text=f"{step % 7}").log
         elif step % 7 == 6:
             some_id = random.randint(log.first_id, log.head.last_id)
             if step % 2:
-                log.trim(log.trim_boundary(some_id))
+                log.trimmer.trim(log.trimmer.boundary(some_id))
             else:
-                log.truncate(log.batch_boundaries_around(some_id)[0])
+                log.truncate(lookup.batch_boundaries_around(log.segment_set, some_id)[0])
         else:
             for _ in range(random.randint(1, 3)):
                 append_durably(log, "x" * random.choice([10, 600, 1100]))
@@ -62,7 +63,7 @@ async def test_repeated_request_encodes_only_the_newest_segments(monkeypatch):
     segment_list = segments._SegmentList(node)
     before = await listed(segment_list)
     monkeypatch.setattr(segments, "_encode_segment", Mock(wraps=segments._encode_segment))
-    node.log.trim(node.log.trim_boundary(before[3][0]))
+    node.log.trimmer.trim(node.log.trimmer.boundary(before[3][0]))
 
     assert await listed(segment_list) == before[3:]
     assert segments._encode_segment.call_count == 2 < len(before[3:])
