@@ -1,34 +1,28 @@
-"""What a node stores for its core, and what it loads into the next one."""
+"""The settings and flags that a new core gets. `test_durability` covers the stored state."""
 
-from dataclasses import fields
-from itertools import product
 from random import Random
+from unittest.mock import ANY
 
 import pytest
 
-from replog.config import Settings
-from replog.core.config import RaftConfig, StoredState
-from replog.core.consumers import ConsumerState
+from replog.core.config import RaftConfig
 from replog.core.effects import (
     Persist,
     StoreEpoch,
     StoreLogId,
     StoreMemberUrls,
     StoreTailLoss,
-    Trim,
 )
 from replog.core.leader.single_voter.startup import SingleVoterOptions
 from replog.core.membership import Member, Members
 from replog.core.timeouts import derive_timeouts
-from replog.core.types import EntryId, Position
-from replog.node.disk.directory import open_directory
-from replog.node.disk.disk_worker import DiskWorker
-from replog.node.monitoring.status import Role
-from replog.node.startup import bootstrap
+from replog.core.types import EntryId
+from replog.credentials.files import SHARED_TOKENS
 from replog.node.startup.bootstrap import initial_visible_id
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import append_durably, open_log
-from tests.support.waiting import DEADLINE_S
+
+LOG_ID = "0" * 32
 
 
 @pytest.mark.parametrize(
@@ -43,96 +37,15 @@ def test_secondary_exposes_only_complete_batches_at_startup(noted, shown):
     assert initial_visible_id(log) == shown
 
 
-@pytest.fixture
-def start(monkeypatch):
-    """A function that restarts a node, and returns its directory and the inputs of its core."""
-    disk = SimFilesystem(Random(0))
-    monkeypatch.setattr(bootstrap, "Raft", lambda config, stored, **_: (config, stored))
-
-    def start(role, **settings):
-        disk.lose_power()
-        settings = Settings(
-            role=role, data_dir="/data", advertise_url="u", peer_url="p", **settings
-        )
-        directory = open_directory(
-            disk,
-            "/data",
-            role=Role(role),
-            take_over=settings.take_over,
-            accept_loss=settings.accept_loss,
-            has_failover=settings.failover != "off",
-            new_id=lambda: "a",
-            segment_bytes_max=1,
-        )
-        return directory, *bootstrap.new_core(settings, directory, now=0, random=Random(0))
-
-    return start
-
-
-async def perform(directory, *jobs):
-    """Run jobs in the disk worker, and close the directory."""
-    callbacks = dict.fromkeys(("post_events", "on_fsync"), lambda *_: None)
-    worker = DiskWorker(directory, on_rejected=pytest.fail, on_failure=pytest.fail, **callbacks)
-    for job in jobs:
-        worker.submit(job)
-    assert await worker.drain_and_close(lambda: None, timeout_s=DEADLINE_S)
-
-
-@pytest.mark.parametrize(
-    ("role", "vote", "has_lost_tail"),
-    list(product(("master", "secondary"), ("a/1", "b/1", ""), (0, 1))),
-)
-async def test_restart_loads_every_field_that_the_core_has_stored(start, role, vote, has_lost_tail):
-    members = Members(4, tuple(Member(name, name, name, has_vote=True) for name in "abc"), 2)
-    consumers = {"mailer": ConsumerState(handled_id=1)}
-    directory, _, _ = start(role, failover="new")
-    await perform(
-        directory,
-        StoreLogId("0" * 32),
-        StoreMemberUrls(("b", "a")),
-        *(Persist(number, (b'"x"',), 2, number - 1) for number in (1, 2, 3)),
-        Persist(4, (), 2, 2, members=members, consumers=consumers),
-        StoreTailLoss(is_resolved=bool(has_lost_tail), accepted_loss=Position(1, 1)),
-        StoreEpoch(3, vote),
-        StoreTailLoss(is_resolved=not has_lost_tail),
-        Trim(2),
-    )
-    _, config, stored = start(role)
-    assert {field.name: getattr(stored, field.name) for field in fields(StoredState)} == {
-        "node_id": "a",
-        "log_id": "0" * 32,
-        "epoch": 3,
-        "epoch_owner": vote,
-        "head": directory.log.head,
-        "committed_id": 2,
-        "visible_id": 2,
-        "damage": (),
-        "members": members,
-        "max_membership_number": 4,
-        "member_urls": ("b", "a"),
-        "consumers": consumers,
-        "trimmed_id": 1,
-        "has_lost_tail": has_lost_tail,
-    }
-    assert config.single_voter == SingleVoterOptions(accepted_loss=Position(1, 1))
-
-
-@pytest.mark.parametrize("flag", ["take_over", "accept_loss"])
-async def test_flag_applies_until_it_has_started_an_epoch(start, flag):
-    for is_new in (True, False):
-        directory, config, _ = start("master", **{flag: True})
-        expected = (is_new and flag == "take_over", is_new and flag == "accept_loss")
-        assert (config.takes_over, config.accepts_loss) == expected
-        await perform(directory, StoreEpoch(1, "a/1"))
-
-
 @pytest.mark.parametrize("failover", ["off", "new", "on"])
 @pytest.mark.parametrize("is_strict", [False, True])
-def test_settings_reach_the_core(start, failover, is_strict):
+async def test_settings_reach_the_core(drive, failover, is_strict):
     quorums = {"quorum": "majority", "bootstrap_quorum": "all"} if is_strict else {}
-    _, config, _ = start(
+    node = await drive(
         "master",
         failover=failover,
+        advertise_url="http://clients",
+        peer_url="http://peers",
         secondaries=("b", "c"),
         write_concern=2 if is_strict else None,
         key_window=5,
@@ -141,11 +54,11 @@ def test_settings_reach_the_core(start, failover, is_strict):
         **quorums,
     )
     is_fixed = failover == "off"
-    assert config == RaftConfig(
-        incarnation=config.incarnation,
-        new_log_id=config.new_log_id,
-        url="u",
-        peer_url="p",
+    assert node.core.config == RaftConfig(
+        incarnation=ANY,
+        new_log_id=ANY,
+        url="http://clients",
+        peer_url="http://peers",
         is_initial_leader=True,
         seed_urls=("b", "c"),
         bootstrap_requires_all=is_strict,
@@ -161,9 +74,81 @@ def test_settings_reach_the_core(start, failover, is_strict):
     )
 
 
-async def test_failover_is_not_enabled_on_a_log_that_may_lack_entries(start):
-    await perform(start("master")[0], StoreLogId("0" * 32), StoreTailLoss(is_resolved=False))
-    directory, config, _ = start("master", failover="on")
-    assert config.single_voter.is_fixed
-    await perform(directory, StoreTailLoss(is_resolved=True))
-    assert not start("master", failover="on")[1].single_voter.is_fixed
+async def test_each_start_draws_its_own_random_values(drive):
+    """Two processes on copies of one directory must not pass for the same candidate."""
+    node = await drive()
+    first, second = node.core, (await node.restart()).core
+    assert first.config.incarnation != second.config.incarnation
+    assert first.config.new_log_id != second.config.new_log_id
+    assert first._uniform(0, 1) != second._uniform(0, 1)
+
+
+async def test_node_with_shared_tokens_creates_a_log_only_with_all_other_nodes(drive, tmp_path):
+    """The tokens show that a cluster has run, so an unreachable node may hold its log."""
+    for has_tokens in (False, True):
+        node = await drive("master", failover="new", secrets_dir=str(tmp_path))
+        assert node.core.config.bootstrap_requires_all == has_tokens
+        (tmp_path / SHARED_TOKENS).touch()
+
+
+@pytest.mark.parametrize("flag", ["take_over", "accept_loss"])
+async def test_flag_applies_until_it_has_started_an_epoch(drive, flag):
+    node = await drive("master", **{flag: True})
+    for owner in ("another/1", f"{node.node.node_id}/1"):
+        config = node.core.config
+        assert (config.takes_over, config.accepts_loss) == (
+            flag == "take_over",
+            flag == "accept_loss",
+        )
+        await node.perform(StoreEpoch(1, owner))
+        node = await node.restart()
+    assert (node.core.config.takes_over, node.core.config.accepts_loss) == (False, False)
+
+
+async def test_take_over_without_failover_lasts_until_the_master_has_recovered(drive):
+    secondary = await drive()
+    await secondary.perform(StoreLogId(LOG_ID))
+    master = await secondary.restart(role="master", take_over=True, failover="on")
+    assert master.core.config.single_voter == SingleVoterOptions(is_fixed=True, was_follower=True)
+    await master.perform(StoreTailLoss(is_resolved=True))
+    assert (await master.restart()).core.config.single_voter == SingleVoterOptions()
+
+
+@pytest.mark.parametrize("fault", [None, "lost tail", "damage"])
+async def test_failover_is_enabled_only_on_a_log_that_lacks_nothing(drive, fault):
+    node = await drive("master")
+    await node.perform(StoreLogId(LOG_ID), *(Persist(n, (b'"x%d"' % n,), 1, 0) for n in (1, 2, 3)))
+    if fault == "damage":
+        node.flip_bit(b"x2")
+    await node.perform(StoreTailLoss(is_resolved=fault != "lost tail"))
+    assert (await node.restart(failover="new")).core.is_fixed_leader
+    assert (await node.restart(failover="on")).core.is_fixed_leader == bool(fault)
+
+
+async def test_log_keeps_failover_whatever_the_setting(drive):
+    node = await drive("master", failover="new")
+    await node.perform(StoreLogId(LOG_ID), StoreTailLoss(is_resolved=False))
+    assert not (await node.restart(failover="off")).core.is_fixed_leader
+
+
+async def test_stored_members_get_the_url_scheme_that_the_node_now_uses(drive):
+    node = await drive()
+
+    def members(scheme):
+        urls = ((name, f"{scheme}://{name}") for name in (node.node.node_id, "b"))
+        return Members(1, tuple(Member(name, url, url, has_vote=True) for name, url in urls))
+
+    await node.perform(StoreLogId(LOG_ID), Persist(1, (), 1, 0, members=members("https")))
+    assert (await node.restart()).core.stored.members == members("http")
+
+
+@pytest.mark.parametrize(("secondaries", "warns"), [(("b",), True), (("b", "c"), False)])
+async def test_fixed_master_warns_if_it_has_fewer_nodes_than_before(
+    drive, caplog, secondaries, warns
+):
+    node = await drive("master")
+    await node.perform(StoreMemberUrls(("a", "b", "c")))
+    await node.restart(secondaries=secondaries, failover="on")
+    assert "configured for only" not in caplog.text
+    await node.restart(secondaries=secondaries)
+    assert ("configured for only 2" in caplog.text) == warns

@@ -1,159 +1,283 @@
-"""Every effect of the core is performed, unchanged and whatever its fields are."""
+"""A real node performs every effect. `test_durability` covers the effects that change the disk."""
 
-from concurrent.futures import ThreadPoolExecutor
+import asyncio
+import logging
 from itertools import product
 from typing import get_args
-from unittest.mock import ANY, Mock, call
+from unittest.mock import ANY
 
 import pytest
-from msgspec import structs
+from msgspec.structs import replace
 
-from replog.core import effects
-from replog.core.effects import Effect, LogLevel, LogMessage, Send
+from replog.core import effects, events
+from replog.core.consumers import ConsumerState, DeleteConsumer, Denied, DeniedReason
+from replog.core.effects import AnswerRead, Effect, LogEvent, LogLevel, LogMessage, Persist, Send
 from replog.core.errors import SyncFailedError
-from replog.core.events import BatchesSent
-from replog.core.messages import Batches, CommitUpdate, Heartbeat, TimeoutNow, VoteResponse
+from replog.core.messages import Batches, FetchEnd, Heartbeat, ProbeResponse
 from replog.core.types import GENESIS
 from replog.node.disk.disk_jobs import DiskEffect
-from replog.node.disk.read_jobs import BatchesRead, ReverifyBatches
-from replog.node.executor import OPEN_REQUESTS_MAX, EffectExecutor
+from replog.node.executor import OPEN_REQUESTS_MAX
+from replog.node.monitoring.status import ReadPoint
+from replog.node.pending_requests import AppendCommand, NodeFailedError
+from replog.transport.codec import Codec
+from replog.transport.connection import ConnectionLostError
+from tests.node.driven_node import control_messages
 from tests.support.nodes import until
+from tests.support.waiting import within_deadline
 
-BATCHES = Batches(1, GENESIS, GENESIS, 0)
-READS = ("SendBatches", "AnswerProbe", "AnswerFetch", "FindHeads", "LoadKeys", "CheckDuplicateKeys")
+TESTED_EFFECTS = set(get_args(DiskEffect))
 
-EXPECTED_CALLS = {
-    **dict.fromkeys(get_args(DiskEffect), call.disk_worker.submit),
-    **dict.fromkeys((getattr(effects, name) for name in READS), call.reads.read),
-    effects.Dial: call.dial,
-    effects.StopDialling: call.dial,
-    effects.AnswerRead: call.clients.answer_read,
-    effects.AnswerAppend: lambda one: call.clients.answer_append(one.request, one.outcome),
-    effects.AnswerConsumer: lambda one: call.clients.answer_consumer(one.request, one.outcome),
-    effects.StoreCommitId: lambda one: call.log.store_commit_mark(one.committed_id),
-    effects.MakeVisible: lambda one: call.commit_watcher.make_visible(one.committed_id),
-    effects.CloseLink: lambda one: call.link.close(one.reason),
-    effects.FindTopicLastId: lambda one: call.topics.find_last_id(one, ANY),
-    effects.VerifySentBatches: lambda one: call.reads.read(ReverifyBatches((7,))),
-    effects.Send: lambda one: call.link.send(one.message),
-}
+
+def covers(*kinds):
+    """Declare that a test checks these kinds of effect."""
+    TESTED_EFFECTS.update(kinds)
+    return lambda test: test
+
+
+def test_every_kind_of_effect_has_a_test():
+    assert set(get_args(Effect)) == TESTED_EFFECTS
 
 
 @pytest.fixture
-async def node(monkeypatch):
-    """An executor, as `node.executor`, whose collaborators record their calls in `node`."""
-    node = Mock()
-    node.links.get = lambda link: node.link
-    node.link.configure_mock(pending_request_count=0, queued_bytes=0, recent_read_ids=[7])
-    node.reads.configure_mock(read_recent=lambda job: None, finish=lambda *_: [])
-    node.clients.last_response_at = node.commit_watcher.visible_id = 0
-    monkeypatch.setattr("replog.node.executor.ReadJobs", lambda log: node.reads)
-    names = "log disk_worker clients links handle on_failure dial retention commit_watcher topics"
-    with ThreadPoolExecutor(1) as threads:
-        parts = {name: getattr(node, name) for name in names.split()}
-        node.executor = EffectExecutor(threads=threads, **parts)
-        yield node
+async def node(drive):
+    """A node with three batches, which are in `node.frames`. Each has a key and a topic."""
+    node = await drive()
+    await node.perform(effects.StoreLogId("0" * 32))
+    node.frames, after = [], GENESIS
+    for n in (1, 2, 3):
+        fields = {"keys": ((n, f"key {n}"),), "topics": {f"t{n % 2}": (n,)}}
+        written, _ = await node.perform(Persist(n, (b'"entry %d"' % n,), 1, 0, **fields))
+        node.frames.append(Batches(7, after, written.head, 1, written.payload))
+        after = written.head
+    return node
 
 
-def variants(kind):
-    """Yield effects with each combination of flags, in which the other fields are empty or set."""
-    fields = structs.fields(kind)
-    flags = [field.name for field in fields if field.type is bool]
-    for is_set, *values in product((False, True), repeat=1 + len(flags)):
-        numbers = {field.name: is_set * number for number, field in enumerate(fields, 1)}
-        yield kind(**numbers | dict(zip(flags, values, strict=True)))
+@pytest.fixture
+async def peer(node):
+    """One of the node's three peers. The others must receive nothing."""
+    first, peer, last = [await node.connect() for _ in range(3)]
+    yield peer
+    assert await first.received() == await last.received() == []
 
 
-@pytest.mark.parametrize("kind", [kind for kind in get_args(Effect) if kind is not LogMessage])
-async def test_effect_reaches_the_part_that_performs_it_once(node, kind):
-    for effect in variants(kind):
-        node.reset_mock()
-        node.executor.perform(effect)
-        await until(lambda: node.mock_calls and not node.link.pending_request_count, str(effect))
-        assert node.mock_calls == [EXPECTED_CALLS[kind](effect)]
+async def requested(node, call):
+    """Start a client's call, and return it with the request id that the core has received."""
+    task = asyncio.ensure_future(call)
+    await until(lambda: node.core.events, "the request reaches the core")
+    return within_deadline(task), node.core.events.pop().request
 
 
-@pytest.mark.parametrize("can_wait", [False, True])
-async def test_message_is_sent_in_the_way_that_its_type_needs(node, can_wait):
-    update, vote = CommitUpdate(1, 2), VoteResponse(1, can_wait, can_wait, 1)
-    for message in (BATCHES, update, Heartbeat(1), vote, TimeoutNow(1)):
-        node.executor.perform(Send(1, message, can_wait))
-    node.retention.annotate_heartbeat.assert_called_once_with(Heartbeat(1))
-    assert node.link.mock_calls == [
-        call.send_batches(BATCHES),
-        call.send_commit_update(update, can_wait_for_batch=can_wait),
-        call.send(node.retention.annotate_heartbeat.return_value),
-        call.send(vote),
-        call.send(TimeoutNow(1)),
+# --- links --------------------------------------------------------------------------------
+
+
+@covers(Send)
+@pytest.mark.parametrize("can_wait_for_batch", [False, True])
+async def test_every_message_is_sent_once_and_in_order(node, peer, can_wait_for_batch):
+    messages = [*control_messages(), node.frames[0]]
+    await node.perform(*(Send(peer.link, message, can_wait_for_batch) for message in messages))
+    annotations = {"time_ms": ANY, "retention_policy": ANY}
+    assert await peer.received() == [
+        replace(message, **annotations) if isinstance(message, Heartbeat) else message
+        for message in messages
     ]
 
 
-async def test_results_of_a_read_reach_the_link_and_the_core(node):
-    request, event = effects.SendBatches(1, GENESIS, 0, 1, 1, 0), object()
-    outputs = [event, BatchesRead(request, BATCHES), Send(1, "end"), effects.CloseLink(1, "why")]
-    node.reads.finish = Mock(return_value=outputs)
-    node.link.send_batches.return_value = 9
-    node.executor.perform(request)
-    await until(lambda: node.link.close.called, "the read has finished")
-    node.reads.finish.assert_called_once_with(request, node.reads.read.return_value, [7])
-    node.link.send_batches.assert_called_once_with(BATCHES, fragment_delay_s=ANY)
-    node.link.send.assert_called_once_with("end")
-    assert node.handle.mock_calls == [call(event), call(BatchesSent(1, GENESIS, 9, 0, GENESIS))]
+@covers(effects.SendBatches)
+@pytest.mark.parametrize("is_in_memory", [False, True])
+async def test_batches_are_sent_and_reported(node, is_in_memory):
+    frame = node.frames[2]
+    node = node if is_in_memory else await node.restart()
+    peer = await node.connect()
+    [sent] = await node.perform(effects.SendBatches(peer.link, frame.after, 3, 1, 7, 1))
+    assert await peer.received() == [frame]
+    assert sent == events.BatchesSent(peer.link, frame.head, ANY, 1, frame.after)
+    assert sent.size == len(Codec().encode(frame))
 
 
-async def test_recent_batches_and_new_damage_need_no_thread(node):
-    request = effects.SendBatches(1, GENESIS, 0, 1, 1, 0)
-    node.reads.read_recent = lambda job: BatchesRead(job, BATCHES)
-    node.reads.new_damage.return_value = ["start", "damage"]
-    node.executor.perform(request)
-    node.executor.report_new_damage()
-    node.link.send_batches.assert_called_once_with(BATCHES, fragment_delay_s=ANY)
-    assert node.handle.mock_calls == [call(ANY), call("start"), call("damage")]
+@covers(effects.AnswerProbe, effects.AnswerFetch)
+async def test_requests_of_a_peer_are_answered(node, peer):
+    first, second, _ = node.frames
+    for _ in range(OPEN_REQUESTS_MAX):  # Answered requests do not count towards the limit.
+        await node.perform(
+            effects.AnswerProbe(peer.link, 1),
+            effects.AnswerFetch(peer.link, first.head, 2, 10_000, 7, 1),
+            effects.AnswerFetch(peer.link, None, 1, 10_000, 7, 1),
+        )
+        assert await peer.received() == [
+            ProbeResponse(1, first.head, second.head),
+            *(second, FetchEnd(second.head, is_found=True)),
+            *(first, FetchEnd(first.head, is_found=True)),
+        ]
+
+
+async def test_link_is_closed_when_its_peer_has_too_many_open_requests(node, peer):
+    probes = [effects.AnswerProbe(peer.link, 1)] * OPEN_REQUESTS_MAX
+    await node.perform(*probes)
+    assert len(await peer.received()) == OPEN_REQUESTS_MAX
+    for probe in (*probes, probes[0]):
+        node.executor.perform(probe)
+    await node.events_through(events.LinkClosed(peer.link, ANY))
+
+
+@covers(effects.CloseLink)
+async def test_closed_link_sends_nothing_more(node, peer):
+    link = peer.link
+    reported = await node.perform(
+        effects.AnswerProbe(link, 1),
+        effects.CloseLink(link, "why"),
+        effects.CloseLink(link, "again"),
+        Send(link, Heartbeat(1)),
+        effects.SendBatches(link, GENESIS, 3, 1, 7, 1),
+        effects.AnswerProbe(link, 1),
+        effects.VerifySentBatches(link),
+    )
+    with pytest.raises(ConnectionLostError, match="why"):
+        await peer.receive()
+    closed = events.LinkClosed(link, "why")
+    assert (reported or await node.events_through(closed)) == [closed]
+    assert node.node.fatal_reason == ""
+
+
+@covers(effects.Dial, effects.StopDialling)
+async def test_node_dials_a_peer_until_it_is_told_to_stop(drive):
+    node, first, second = await drive(), await drive(), await drive()
+    for index, other in enumerate((first, second)):
+        node.executor.perform(effects.Dial(index, other.url))
+        await node.events_through(events.LinkOpened(index + 1, index))
+    node.executor.perform(effects.StopDialling(1))
+    await node.events_through(events.LinkClosed(2, ANY))
+    await first.running.stop()
+    await node.events_through(events.DialFailed(0, ANY, is_refused=True))
+    assert await second.events_through(events.LinkClosed(1, ANY)) == [ANY, ANY]
+
+
+# --- reads of the log ---------------------------------------------------------------------
+
+
+@covers(effects.FindHeads, effects.LoadKeys, effects.CheckDuplicateKeys, effects.FindTopicLastId)
+@pytest.mark.parametrize("generation", [0, 5])
+async def test_lookups_are_answered(node, generation):
+    head = node.frames[1].head
+    heads = (head, replace(head, hash=bytes(32)))
+    assert await node.perform(
+        effects.FindHeads(9, heads),
+        effects.LoadKeys(2, 2, generation),
+        effects.CheckDuplicateKeys(8, (b'"entry 2"',), ("key 2",), ((2,),), generation, ("t0",)),
+    ) == [
+        events.HeadsFound(9, heads, (True, False)),
+        events.KeysLoaded(((2, "key 2"),), generation),
+        events.DuplicateKeysChecked(8, (2,), has_same_messages=True, generation=generation),
+    ]
+    node.running.directory.mkdir()  # SQLite keeps the topic index on the real disk.
+    node.executor.perform(effects.FindTopicLastId("t1", 2, generation))
+    await node.events_through(events.TopicLastIdFound("t1", 1, generation))
+
+
+@covers(effects.VerifySentBatches)
+@pytest.mark.parametrize("read", [effects.SendBatches, effects.AnswerFetch])
+async def test_batches_that_a_peer_rejected_are_verified_again(node, read):
+    frame, node = node.frames[1], await node.restart()
+    peer = await node.connect()
+    await node.perform(read(peer.link, frame.after, 2, 1, 7, 1))
+    node.flip_bit(b"entry 2")
+    [report] = await node.perform(effects.VerifySentBatches(peer.link))
+    assert [damage.first_id for damage in report.damage] == [2]
+
+
+async def test_read_error_closes_the_link_that_waits_for_the_read(node):
+    node = await node.restart()
+    peer = await node.connect()
+    node.flip_bit(b"entry 1")
+    node.executor.perform(effects.AnswerFetch(peer.link, GENESIS, 3, 10_000, 7, 1))
+    report, _ = await node.events_through(events.LinkClosed(peer.link, ANY))
+    assert isinstance(report, events.DamageChanged)
 
 
 async def test_read_that_crashes_stops_the_node(node):
-    node.reads.read.side_effect = KeyError("a bug")
-    node.executor.perform(effects.LoadKeys(1, 2))
-    await until(lambda: node.on_failure.called, "the node stops")
+    await node.perform(effects.LoadKeys("not an id", 2))
+    assert node.node.fatal_reason.startswith("TypeError")
 
 
-async def test_scrubs_run_one_at_a_time(node):
-    node.executor.scrub()
-    node.executor.scrub()
-    await until(lambda: not node.executor._is_scrubbing, "the scrub has finished")
-    assert node.log.scrubber.scrub_next.call_count == 1
+async def test_scrubs_run_one_at_a_time_and_report_damage(node):
+    node.flip_bit(b"entry 2")
+    for damaged_ids in ([], [2]):
+        node.executor.scrub()
+        node.executor.scrub()
+        await node.perform()
+        node.executor.report_new_damage()
+        assert [report.damage[0].first_id for report in await node.perform()] == damaged_ids
 
 
-async def test_effects_for_a_closed_link_are_dropped(node):
-    node.links.get = lambda link: None
-    for name in ("Send", "CloseLink", "VerifySentBatches", *READS[:3]):
-        node.executor.perform(next(variants(getattr(effects, name))))
-    assert node.mock_calls == []
+# --- clients ------------------------------------------------------------------------------
 
 
-async def test_link_is_closed_when_its_peer_has_too_many_open_requests(node):
-    for _ in range(OPEN_REQUESTS_MAX + 1):
-        assert not node.link.close.called
-        node.executor.perform(effects.AnswerProbe(1, 1))
-    assert node.link.close.called
-    await until(lambda: not node.link.pending_request_count, "the requests are served")
-    assert node.reads.read.call_count == OPEN_REQUESTS_MAX
+@covers(effects.AnswerAppend, effects.AnswerConsumer)
+async def test_every_outcome_reaches_its_client(node):
+    refusals = [effects.Refused(reason, "why") for reason in effects.RefusalReason]
+    doubts = (None, *effects.InDoubtReason)
+    pending = [effects.AppendPending(1, 2, 3, (), in_doubt_reason=reason) for reason in doubts]
+    stored = [effects.Stored(1, 2, 1, 3, is_replayed) for is_replayed in (False, True)]
+    for outcome in (*stored, *pending, *refusals):
+        response, request = await requested(node, node.node.append(AppendCommand((b"1",))))
+        await node.perform(effects.AnswerAppend(request, outcome))
+        assert await response == outcome
+    for outcome in (None, ConsumerState(1), Denied(DeniedReason.LEASE_HELD), refusals[0]):
+        call = node.node.apply_consumer_command("mailer", DeleteConsumer())
+        response, request = await requested(node, call)
+        await node.perform(effects.AnswerConsumer(request, outcome))
+        assert await response == outcome
 
 
-async def test_nothing_new_becomes_visible_after_the_commit_index_was_not_stored(node):
-    node.log.store_commit_mark.side_effect = SyncFailedError("the disk failed")
-    old, new = effects.AnswerRead(1, 0, True), effects.AnswerRead(2, 1, True)
-    for effect in (effects.StoreCommitId(1), effects.MakeVisible(1), old, new):
-        node.executor.perform(effect)
-    assert node.mock_calls[1:] == [
-        call.on_failure("the disk failed"),
-        call.clients.answer_read(old),
-        call.clients.fail_read(2, ANY),
+@covers(AnswerRead)
+async def test_every_read_point_reaches_its_client(node):
+    for fields in product((0, 2), (False, True), (False, True), (None, 0)):
+        response, request = await requested(node, node.node.read_point())
+        await node.perform(AnswerRead(request, *fields))
+        assert await response == ReadPoint(*fields)
+
+
+@covers(effects.StoreCommitId, effects.MakeVisible)
+async def test_commit_index_is_stored_before_the_entries_become_visible(node):
+    log, watcher, stored_ids = node.node._disk_log, node.node.commit_watcher, []
+    watcher.subscribe(lambda *_: stored_ids.append(log.commit_mark))
+    for last_id in (1, 2, 3):
+        await node.perform(effects.StoreCommitId(last_id), effects.MakeVisible(last_id))
+        assert watcher.visible_id == last_id
+    assert stored_ids == [1, 2, 3]
+
+
+@pytest.mark.parametrize("error", [SyncFailedError, OSError])
+async def test_nothing_new_becomes_visible_after_the_commit_index_was_not_stored(
+    node, monkeypatch, error
+):
+    def fail(committed_id):
+        raise error("the disk failed")
+
+    await node.perform(effects.MakeVisible(1))
+    (old, old_request), (new, new_request) = [
+        await requested(node, node.node.read_point()) for _ in range(2)
     ]
+    monkeypatch.setattr(node.node._disk_log, "store_commit_mark", fail)
+    await node.perform(
+        *(effects.StoreCommitId(2), effects.MakeVisible(2)),
+        *(AnswerRead(old_request, 1, True), AnswerRead(new_request, 2, True)),
+    )
+    assert (node.node.fatal_reason, node.node.commit_watcher.visible_id) == ("the disk failed", 1)
+    assert (await old).committed_id == 1
+    with pytest.raises(NodeFailedError):
+        await new
 
 
-async def test_stopping_node_logs_only_the_errors_of_the_core(node, caplog):
-    for node.executor.is_quiet, level in product((False, True), (LogLevel.WARNING, LogLevel.ERROR)):
-        node.executor.perform(LogMessage(level, "text"))
-    levels = [record.levelname for record in caplog.records if record.levelname != "DEBUG"]
-    assert levels == ["WARNING", "ERROR", "ERROR"]
+@covers(LogMessage)
+async def test_messages_are_logged_but_a_stopping_node_logs_only_errors(node, caplog):
+    caplog.set_level(logging.DEBUG, "replog.node")
+    messages = [LogMessage(level, "text", LogEvent.ELECTED, {"epoch": 3}) for level in LogLevel]
+    await node.perform(*messages)
+    node.node.request_stop()
+    await node.perform(*messages)
+    records = [record for record in caplog.records if record.message == "text"]
+    assert [record.levelname for record in records] == [
+        *("DEBUG", "INFO", "WARNING", "ERROR"),
+        *("DEBUG", "DEBUG", "DEBUG", "ERROR"),
+    ]
+    assert {(record.event, record.epoch) for record in records} == {("elected", 3)}

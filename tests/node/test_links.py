@@ -2,16 +2,20 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import ANY, Mock, call
+from unittest.mock import ANY
 
 import pytest
 from msgspec.structs import replace
 
 from replog.core import events
-from replog.core.messages import Acknowledgement, Batches, Heartbeat, VoteResponse
+from replog.core.effects import CloseLink, PersistBatches, StoreLogId
+from replog.core.messages import Batches, Welcome
 from replog.core.types import GENESIS, Epoch
-from replog.node.links import LARGE_PAYLOAD_BYTES, VERIFY_SLICE_BYTES, BatchVerifier, NodeLinks
+from replog.node.links import LARGE_PAYLOAD_BYTES, VERIFY_SLICE_BYTES, BatchVerifier
 from replog.storage.format.batches import BadBatch
+from tests.node.driven_node import control_messages
+from tests.support.fake_master import TIME_MS, batch
+from tests.support.nodes import until
 from tests.support.single_segment import LOG, Append, make
 
 HALF = "x" * (VERIFY_SLICE_BYTES // 2)
@@ -74,88 +78,96 @@ def test_a_bad_batch_at_the_end_of_a_long_frame_is_refused(long):
         asyncio.run(_verify(bad))
 
 
-def test_frame_with_a_mismatched_head_is_refused():
-    good = _frame(*[HALF] * 10)
-    with pytest.raises(BadBatch, match="but the sender declared"):
-        asyncio.run(_verify(replace(good, head=GENESIS)))
+# --- on a real node -----------------------------------------------------------------------
+
+SHORT_AND_LONG = pytest.mark.parametrize(
+    "text", ["end", "x" * LARGE_PAYLOAD_BYTES + "end"], ids=["short", "long"]
+)
+
+
+async def welcomed(node):
+    """Return a new peer, which may send large frames."""
+    peer = await node.connect()
+    await peer.send(Welcome(LOG, "master", 1, "http://master", ()))
+    return peer
 
 
 @pytest.fixture
-def node():
-    """The links of a node, as `node.links`. `node.link` is one that it has just dialled."""
-    node = Mock()
-    node.refusal.return_value = None
-    node.link.configure_mock(id=1, close_reason=None, unacked_sends=[], reported_bytes=0)
-    node.link.received_bytes = node.link.delivered_bytes = 0
-    callbacks = [
-        "handle",
-        "refusal",
-        "on_replicated",
-        "after_acknowledgement",
-        "before_link_closed",
-    ]
-    node.links = NodeLinks(
-        Mock(log_id=LOG),
-        threads=None,
-        **{name: getattr(node, name) for name in callbacks},
-    )
-    node.links.link_opened(node.link, 0)
-    assert node.mock_calls == [call.handle(events.LinkOpened(1, 0))]
-    node.reset_mock()
+async def node(drive):
+    node = await drive()
+    await node.perform(StoreLogId(LOG))
     return node
 
 
-@pytest.mark.parametrize("text", ["", "x" * LARGE_PAYLOAD_BYTES], ids=["short", "long"])
-async def test_messages_reach_the_core_in_order_and_corrupt_batches_do_not(node, text):
-    good = _frame(text + "end")
-    bad = replace(good, payload=good.payload.replace(b'end"', b'End"'))
-    messages = [VoteResponse(1, False, True, 1), Heartbeat(1), good, Acknowledgement(GENESIS)]
-    for message in (*messages, bad):
-        await node.links.handle_message(node.link, message)
-    assert node.mock_calls == [
-        *(call.handle(events.Received(1, message)) for message in messages),
-        call.after_acknowledgement(),
-        call.handle(events.InvalidFrameReceived(1, ANY)),
+async def test_every_message_reaches_the_core_once_and_in_order(node):
+    _, peer = await node.connect(), await node.connect()
+    messages = control_messages()
+    assert await peer.send(*messages) == [events.Received(peer.link, one) for one in messages]
+
+
+@SHORT_AND_LONG
+async def test_batches_reach_the_core_only_if_they_verify(node, text):
+    peer, good = await welcomed(node), _frame(text)
+    assert await peer.send(good) == [events.Received(peer.link, good)]
+    corrupt = replace(good, payload=good.payload.replace(b'end"', b'End"'))
+    for bad in (corrupt, replace(good, head=GENESIS), batch(GENESIS, text, log_id="other")):
+        assert await peer.send(bad) == [events.InvalidFrameReceived(peer.link, ANY)]
+
+
+@SHORT_AND_LONG
+async def test_batches_are_refused_while_the_node_has_no_log(drive, text):
+    peer = await welcomed(await drive())
+    for frame in (_frame(text), batch(_frame("one").head, text)):
+        assert await peer.send(frame) == [events.InvalidFrameReceived(peer.link, ANY)]
+
+
+@SHORT_AND_LONG
+@pytest.mark.parametrize("fault", [{"time_ms": TIME_MS - 1}, {"opens": True}], ids=str)
+async def test_frame_is_verified_against_the_previous_frame_of_its_link(node, text, fault):
+    peer, other = await welcomed(node), await welcomed(node)
+    first = batch(GENESIS, text, log_id=LOG)
+    second = batch(first.head, text, log_id=LOG, **fault)
+    refused = events.InvalidFrameReceived(peer.link, ANY)
+    assert await peer.send(first, second) == [events.Received(peer.link, first), refused]
+    assert await other.send(second) == [events.Received(other.link, second)]
+
+
+async def test_batches_are_dropped_if_their_link_closes_during_the_verification(node, monkeypatch):
+    peer, verify = await welcomed(node), BatchVerifier.verify
+
+    async def verify_and_close(*arguments, **options):
+        await verify(*arguments, **options)
+        node.executor.perform(CloseLink(peer.link, "replaced"))
+
+    monkeypatch.setattr(BatchVerifier, "verify", verify_and_close)
+    await peer.connection.send(peer.codec.encode(_frame(*[HALF] * 10)))
+    assert await node.events_through(events.LinkClosed(peer.link, "replaced")) == [ANY]
+
+
+async def test_batches_that_do_not_fit_the_log_are_reported_on_every_open_link(node):
+    closed, *peers = [await node.connect() for _ in range(3)]
+    closed.connection.abort()
+    await node.events_through(events.LinkClosed(closed.link, ANY))
+    after_a_gap = batch(_frame("one").head, "two")
+    assert await node.perform(PersistBatches((after_a_gap,))) == [
+        events.PersistRefused(ANY, is_disk_full=False),
+        *(events.InvalidFrameReceived(peer.link, ANY) for peer in peers),
     ]
 
 
-async def test_batches_are_dropped_if_their_link_closes_during_the_verification(node):
-    receiving = asyncio.create_task(node.links.handle_message(node.link, _frame(*[HALF] * 10)))
-    await asyncio.sleep(0)
-    node.link.close_reason = "replaced"
-    await receiving
-    node.links.reject_batches("they do not fit")
-    assert node.links.get(1) is None
-    assert node.mock_calls == []
+async def test_only_new_bytes_of_an_incomplete_message_count_as_contact(node):
+    peer, links = await welcomed(node), node.node._links
+    link = links.get(peer.link)
 
+    async def contact(now, data=b""):
+        expected_bytes = link.received_bytes + len(data)
+        peer.connection._transport.write(data)
+        await until(lambda: link.received_bytes == expected_bytes, "the bytes arrive")
+        links.report_partial_messages(now)
+        return await node.perform()
 
-def test_failures_of_links_reach_the_core(node):
-    node.links.reject_batches("they do not fit")
-    node.links.link_closed(node.link, "reset")
-    node.links.dial_failed(0, "refused", is_refused=True)
-    node.links.dial_failed(0, "timed out")
-    assert node.links.get(1) is None
-    assert node.mock_calls == [
-        call.handle(events.InvalidFrameReceived(1, "they do not fit")),
-        call.before_link_closed(),
-        call.handle(events.LinkClosed(1, "reset")),
-        call.handle(events.DialFailed(0, "refused", is_refused=True)),
-        call.handle(events.DialFailed(0, "timed out", is_refused=False)),
-    ]
-
-
-def test_only_new_bytes_of_an_incomplete_message_count_as_contact(node):
-    node.link.received_bytes = 10
-    node.links.try_handle_message(node.link, Heartbeat(1))
-    node.reset_mock()
-    for now, node.link.received_bytes in ((100, 10), (200, 15), (300, 15)):
-        node.links.report_partial_messages(now)
-    assert node.mock_calls == [call.handle(events.BytesReceived(1, 5))]
-
-
-def test_fixed_master_refuses_only_the_links_that_others_open(node):
-    node.refusal.return_value, incoming = "refusal", Mock(id=2)
-    node.links.link_opened(incoming, None)
-    node.links.link_opened(Mock(id=3), 0)
-    assert incoming.mock_calls == [call.send("refusal"), call.close(ANY)]
-    assert node.handle.mock_calls == [call(events.LinkOpened(3, 0))]
+    assert await contact(100) == []
+    assert await contact(200, b"\0\0\1\0o") == [events.BytesReceived(peer.link, 5)]
+    assert await contact(201, b"{") == [], "reports are at least half a second apart"
+    assert await contact(250, b"{") == [events.BytesReceived(peer.link, 2)]
+    assert await contact(300) == []

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Literal, Self
 
@@ -148,86 +149,51 @@ class Nodes:
     def url(self, name: str) -> str:
         return f"http://127.0.0.1:{self.port(name)}"
 
-    async def secondary(
-        self, name: str, *, delay: float = 0.0, filesystem: Filesystem | None = None
-    ) -> RunningNode:
-        settings = self._settings(name, role="secondary", delay=delay)
-        return await self._start(name, settings, filesystem)
+    async def secondary(self, name: str, **options) -> RunningNode:
+        """Start a secondary. The options are those of `start`."""
+        return await self.start(name, "secondary", **options)
 
     async def master(
         self,
         *secondaries: str,
         name: str = "master",
         urls: tuple[str, ...] | None = None,
-        take_over: bool = False,
-        accept_loss: bool = False,
         quorum: bool = False,
-        filesystem: Filesystem | None = None,
+        **options,
     ) -> RunningNode:
         """Start a master for these secondaries. Pass `urls` if they are behind proxies."""
-        settings = self._settings(
+        return await self.start(
             name,
-            role="master",
+            "master",
             secondaries=urls if urls is not None else tuple(map(self.url, secondaries)),
-            take_over=take_over,
-            accept_loss=accept_loss,
-            quorum=quorum,
+            quorum="majority" if quorum else "none",
+            **options,
         )
-        return await self._start(name, settings, filesystem)
 
-    async def stop(self, name: str) -> None:
-        await self.running.pop(name).stop()
-
-    async def _start(
-        self, name: str, settings: Settings, filesystem: Filesystem | None
+    async def start(
+        self, name: str, role: str, *, filesystem: Filesystem | None = None, **overrides
     ) -> RunningNode:
+        """Start a node. `overrides` are fields of `Settings`."""
         assert name not in self.running, name
+        settings = replace(self._settings(name, role), **overrides)
         running = RunningNode(settings, await start_node(settings, filesystem=filesystem))
         self.running[name] = running
         await running.serve()
         return running
 
-    def _settings(
-        self,
-        name: str,
-        *,
-        role: str,
-        secondaries: tuple[str, ...] = (),
-        delay: float = 0.0,
-        take_over: bool = False,
-        accept_loss: bool = False,
-        quorum: bool = False,
-    ) -> Settings:
+    async def stop(self, name: str) -> None:
+        await self.running.pop(name).stop()
+
+    def _settings(self, name: str, role: str) -> Settings:
         return Settings(
-            role="master" if role == "master" else "secondary",
+            role=role,
             host="127.0.0.1",
             port=self.port(name),
             data_dir=str(self._root / name),
-            secondaries=secondaries,
-            write_concern="all",
             advertise_url=self.url(name),
             peer_url=self.url(name),
-            quorum="majority" if quorum else "none",
             failover=self.failover,
-            election_timeout=1.6,
-            take_over=take_over,
-            accept_loss=accept_loss,
-            delay=delay,
-            tokens=None,
-            tls_cert=None,
-            tls_key=None,
-            log_level="info",
-            log_format="plain",
-            default_timeout=None,
-            message_bytes_max=1024 * 1024,
-            waiting_appends_max=10_000,
-            request_bytes_in_flight_max=64 * 1024 * 1024,
-            batch_entries_max=10_000,
-            batch_bytes_max=16 * 1024 * 1024,
-            key_window=100_000,
             keep_age=self.keep_age,
-            keep_bytes=None,
             keep_entries=self.keep_entries,
             keep_for=self.keep_for,
-            followers_max=2_000,
         )

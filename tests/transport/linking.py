@@ -1,9 +1,12 @@
-"""Helpers for transport tests: a loopback connection, a fake transport and a link owner."""
+"""Helpers for transport tests: a connection, a fake transport, a link owner and sample messages."""
 
 import asyncio
+from binascii import crc32
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 from replog.core.events import LinkId
+from replog.transport.codec import Codec
 from replog.transport.connection import accept
 from replog.transport.dialer import dial
 from tests.support.link_server import accept_links, port_of
@@ -113,3 +116,19 @@ class Owner:
 
     def dial_failed(self, secondary, reason, *, is_refused=False):
         self.calls.append(f"failed: {reason}")
+
+
+def decode(frame):
+    """Decode a frame as the first one of a link."""
+    return Codec().decode(frame)
+
+
+def sealed(line):
+    """Add the checksum that a line needs as the first frame of a link."""
+    return b"%b %08x" % (line, crc32(line))
+
+
+LINES = Path(__file__).with_name("link-1.jsonl").read_bytes().splitlines()
+"""One message of each type, as encoded by version 1 of the link protocol."""
+
+MESSAGES_OF_VERSION_1 = [decode(sealed(b"o" + line)) for line in LINES]

@@ -2,9 +2,7 @@
 
 import json
 import typing
-from binascii import crc32
 from itertools import pairwise
-from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
@@ -42,7 +40,7 @@ from replog.core.messages import (
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, LogRecency, NodeId
 from replog.transport import codec as wire
 from replog.transport.connection import Connection, _fragment_frame
-from tests.transport.linking import FakeTransport
+from tests.transport.linking import LINES, MESSAGES_OF_VERSION_1, FakeTransport, decode, sealed
 
 counts = st.integers(min_value=0, max_value=2**63 - 1)
 ids = counts.map(EntryId)
@@ -94,20 +92,6 @@ def encode(message):
     return wire.Codec().encode(message)
 
 
-def decode(frame):
-    """Decode a frame as the first one of a link."""
-    return wire.Codec().decode(frame)
-
-
-def sealed(line):
-    """Add the checksum that a line needs as the first frame of a link."""
-    return b"%b %08x" % (line, crc32(line))
-
-
-LINES = Path(__file__).with_name("link-1.jsonl").read_bytes().splitlines()
-"""One message of each type, as encoded by version 1 of the link protocol."""
-
-MESSAGES_OF_VERSION_1 = [decode(sealed(b"o" + line)) for line in LINES]
 PASSING = [one for one in MESSAGES_OF_VERSION_1 if isinstance(one, wire.PRIORITY_MESSAGES)]
 IN_ORDER_FRAME_KIND = [one for one in MESSAGES_OF_VERSION_1 if one not in PASSING]
 
