@@ -2,9 +2,6 @@
 
 import ast
 import re
-from functools import cache
-
-import pytest
 
 from tests.project.source import ROOT, SOURCE, tree_of, walk
 
@@ -14,7 +11,6 @@ HEADINGS = "\n".join(re.findall(r"^## .+$", PAGE, re.MULTILINE))
 ERROR_NAMES = re.findall(r"`([a-z-]+)`", HEADINGS)
 
 
-@cache
 def string_literals():
     """Return the string literals of the source, without docstrings."""
     literals = set()
@@ -26,18 +22,12 @@ def string_literals():
     return literals
 
 
-def test_the_page_quotes_messages_and_error_names():
-    assert MESSAGES
+def test_quoted_messages_and_error_names_occur_in_the_source():
+    """`…` stands for a variable part of a message."""
+    literals = string_literals()
+    parts = [part.strip() for message in MESSAGES for part in message.split("…")]
+    assert parts
     assert ERROR_NAMES
-
-
-@pytest.mark.parametrize("message", MESSAGES)
-def test_a_quoted_message_occurs_in_the_source(message):
-    """`…` stands for a variable part of the message."""
-    for part in message.split("…"):
-        is_found = any(part.strip() in literal for literal in string_literals())
-        assert is_found, f"update the quote in troubleshooting.md: {part!r}"
-
-
-def test_the_error_names_in_headings_occur_in_the_source():
-    assert set(ERROR_NAMES) - string_literals() == set()
+    missing = [part for part in parts if not any(part in literal for literal in literals)]
+    assert missing == [], "update these quotes in troubleshooting.md"
+    assert set(ERROR_NAMES) - literals == set()
