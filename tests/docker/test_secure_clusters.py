@@ -69,99 +69,126 @@ def remove_container_and_volume(name):
     docker("volume", "rm", "--force", name)
 
 
-@needs("curl")
-def test_compose_keeps_the_log_through_down_failover_restore_erasure_and_loss(
-    image, project, cleanup, tmp_path
-):
-    ports = dict(zip((1, 2, 3), free_ports(3), strict=True))
-    urls = {number: f"https://localhost:{port}" for number, port in ports.items()}
-    variables = {f"NODE_{number}_PORT": str(port) for number, port in ports.items()}
-    variables |= {"IMAGE": image, "COMPOSE_PROJECT_NAME": project}
-    variables["COMPOSE_FILE"] = shutil.copy(ROOT / "compose.secure.yaml", tmp_path)
+class SecureCompose:
+    """The cluster of compose.secure.yaml, on free ports. The manual's files are in `directory`."""
 
-    def run(script):
+    def __init__(self, image, project, directory):
+        self._directory = directory
+        ports = dict(zip((1, 2, 3), free_ports(3), strict=True))
+        self.urls = {number: f"https://localhost:{port}" for number, port in ports.items()}
+        self._variables = {f"NODE_{number}_PORT": str(port) for number, port in ports.items()}
+        self._variables |= {"IMAGE": image, "COMPOSE_PROJECT_NAME": project}
+        self._variables["COMPOSE_FILE"] = shutil.copy(ROOT / "compose.secure.yaml", directory)
+
+    def start(self):
+        self.run(steps("Run Compose with TLS and tokens")[1])
+        self._variables |= self._admin()
+        self._tls = ssl.create_default_context(cafile=self._directory / "replog-ca.pem")
+        assert set(self._admin()["REPLOG_URL"].split(",")) == set(self.urls.values())
+        self.wait_caught_up()
+
+    def _admin(self):
+        return read_environment(self._directory / "admin.env")
+
+    def run(self, script):
         script = script.replace("docker compose", shlex.join(compose_commands()[0]))
-        script = script.replace("--build", "--no-build").replace("https://localhost:8000", urls[1])
-        return shell(tmp_path, script, **variables)
+        script = script.replace("https://localhost:8000", self.urls[1])
+        return shell(self._directory, script.replace("--build", "--no-build"), **self._variables)
 
-    def wait_caught_up():
-        for url in urls.values():
-            is_ready = partial(responds, f"{url}/readyz?caught_up=1", tls=tls)
-            wait_until(is_ready, f"{url} is ready", explain=lambda: run("docker compose logs"))
+    def wait_caught_up(self):
+        """Wait for all nodes, and trust only the CA that they had at first."""
+        for url in self.urls.values():
+            is_ready = partial(responds, f"{url}/readyz?caught_up=1", tls=self._tls)
+            wait_until(is_ready, f"{url} is ready", explain=lambda: self.run("docker compose logs"))
 
-    def get(path, token):
+    def get(self, path, token=None):
+        """Return the response of each node, by its number."""
+        token = token or self._admin()["REPLOG_TOKEN"]
         return {
-            number: call("GET", url + path, token=token, tls=tls) for number, url in urls.items()
+            number: call("GET", url + path, token=token, tls=self._tls)
+            for number, url in self.urls.items()
         }
 
-    def master():
-        health = get("/health", admin["REPLOG_TOKEN"])
-        return next((number for number in urls if health[number].json()["role"] == "master"), None)
+    def statuses(self, path, token=None):
+        return {response.status_code for response in self.get(path, token).values()}
 
-    def connect():
+    def master(self):
+        health = self.get("/health").items()
+        return next((number for number, one in health if one.json()["role"] == "master"), None)
+
+    def client(self):
+        admin = self._admin()
         return Client(admin["REPLOG_URL"], token=admin["REPLOG_TOKEN"], ca=admin["REPLOG_CA"])
 
-    def is_trimmed(entry_id):
-        responses = get(f"/logs/{entry_id}", admin["REPLOG_TOKEN"]).values()
-        return all(one.status_code == 410 for one in responses)
+    def entries(self):
+        with self.client() as client:
+            return list(client.read(level="master"))
 
-    cleanup.callback(run, "docker compose down --volumes --timeout 0")
-    run(steps("Run Compose with TLS and tokens")[1])
-    admin = read_environment(tmp_path / "admin.env")
-    variables |= admin
-    tls = ssl.create_default_context(cafile=tmp_path / "replog-ca.pem")
-    assert set(admin["REPLOG_URL"].split(",")) == set(urls.values())
-    wait_caught_up()
-    run(steps("Append, and manage tokens")[1])
+
+@pytest.fixture
+def compose(image, project, cleanup, tmp_path):
+    cluster = SecureCompose(image, project, tmp_path)
+    cleanup.callback(cluster.run, "docker compose down --volumes --timeout 0")
+    cluster.start()
+    cluster.run(steps("Append, and manage tokens")[1])
+    return cluster
+
+
+@needs("curl")
+def test_compose_keeps_the_log_through_down_failover_and_restore(compose, project, tmp_path):
+    run = compose.run
     orders = read_environment(tmp_path / "orders.env")["REPLOG_TOKEN"]
     run(steps("Update `cluster.secret`")[1])
 
     # The node that created the log also loses its volume, and must not create another log.
     run(f"docker compose down; docker volume rm {project}_node-1; docker compose up --detach")
-    wait_caught_up()
-    assert all("it works" in one.text for one in get("/logs?level=master", orders).values())
+    compose.wait_caught_up()
+    assert all("it works" in one.text for one in compose.get("/logs?level=master", orders).values())
 
     run(steps("Append, and manage tokens")[2])
-    assert {one.status_code for one in get("/logs", orders).values()} == {401}
+    assert compose.statuses("/logs", orders) == {401}
 
-    run(f"docker compose kill node-{wait_until(master, 'a node is the master')}")
-    with connect() as client:
+    run(f"docker compose kill node-{wait_until(compose.master, 'a node is the master')}")
+    with compose.client() as client:
         assert client.append("after the failover").id == 2
         run(steps("Back up and restore")[1])
         client.append("after the backup")
 
     run(steps("Back up and restore")[2])
-    wait_caught_up()
-    with connect() as client:
-        assert [one.message for one in client.read(level="master")] == [
-            "it works",
-            "after the failover",
-        ]
-    assert {one.status_code for one in get("/logs", orders).values()} == {401}
+    compose.wait_caught_up()
+    assert [one.message for one in compose.entries()] == ["it works", "after the failover"]
+    assert compose.statuses("/logs", orders) == {401}
     run(steps("Back up and restore")[3])
 
-    _erase_a_trimmed_and_a_live_entry(run, connect, wait_caught_up, is_trimmed, tmp_path)
 
+@needs("curl")
+@pytest.mark.extended
+def test_compose_keeps_the_log_through_erasure_and_the_loss_of_all_volumes(compose, tmp_path):
+    run = compose.run
+    _erase_a_trimmed_and_a_live_entry(compose, tmp_path)
+
+    run(steps("Update `cluster.secret`")[1])
     run(steps("Back up and restore")[1] + steps("Back up and restore")[4])
     run("docker compose down --volumes --timeout 0")
     recover = steps("Recover from the loss of all volumes")
     run(recover[1] + recover[2] + steps("Back up and restore")[2] + recover[4])
-    admin = read_environment(tmp_path / "admin.env")
-    wait_caught_up()  # It still trusts only the first CA.
-    with connect() as client:
-        assert list(client.read(level="master"))[-1].message == '{"erased":true}'
+    compose.wait_caught_up()
+    assert compose.entries()[-1].message == '{"erased":true}'
 
 
-def _erase_a_trimmed_and_a_live_entry(run, connect, wait_caught_up, is_trimmed, directory):
-    with connect() as client:
+def _erase_a_trimmed_and_a_live_entry(compose, directory):
+    run = compose.run
+    with compose.client() as client:
         trimmed = client.append("password=hunter2")
         for _ in range(18):  # These fill the first segment.
             client.append("x" * 1_000_000)
         live = client.append("password=hunter2", w="all")
-        run(steps("Back up and restore")[1])
-        run(f"docker compose run --rm -T replog trim --to {live.id} --yes")
-        wait_until(partial(is_trimmed, trimmed.id), "every node has applied the trim")
-        kept = [one.id for one in client.read(level="master")]
+    run(steps("Back up and restore")[1])
+    run(f"docker compose run --rm -T replog trim --to {live.id} --yes")
+    wait_until(
+        lambda: compose.statuses(f"/logs/{trimmed.id}") == {410}, "every node has applied the trim"
+    )
+    kept = [one.id for one in compose.entries()]
     assert trimmed.id not in kept
 
     search = read_steps((ROOT / "docs/operations/erase.md").read_text(), "Find the entries")[1]
@@ -172,11 +199,10 @@ def _erase_a_trimmed_and_a_live_entry(run, connect, wait_caught_up, is_trimmed, 
     run(erase[2].replace("--id ID", ids))
     restore = steps("Back up and restore")[2].replace("backup", "archive")
     run(restore.replace("--from ", f"--from-time {first_time} --from "))
-    wait_caught_up()
+    compose.wait_caught_up()
     run(steps("Back up and restore")[3])
     assert run(erase[3]) == ""
-    with connect() as client:
-        assert [one.id for one in client.read(level="master")] == kept
+    assert [one.id for one in compose.entries()] == kept
     assert not any(b"hunter2" in file.read_bytes() for file in directory.rglob("*.ndjson"))
     run("grep -rq 'it works' archive")
 

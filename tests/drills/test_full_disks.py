@@ -7,6 +7,7 @@ import pytest
 from tests.drills.system import System
 from tests.support.prerequisites import MOUNTS
 from tests.support.skips import require
+from tests.support.variants import BOTH_MODES
 from tests.support.waiting import wait_until
 
 PAGE = "troubleshooting.md"
@@ -14,7 +15,7 @@ HEADING = "The disk is full: 507 `disk-full`"
 OLD_SEGMENTS = 40
 """Deleting these frees more than the programs append during the rest of a drill."""
 
-pytestmark = pytest.mark.parametrize("failover", [True, False], ids=["failover", "fixed-master"])
+pytestmark = BOTH_MODES
 
 
 @pytest.fixture
@@ -34,6 +35,7 @@ def fill(system, *machines):
     wait_until(are_full, "the nodes report full disks")
 
 
+@pytest.mark.extended
 def test_free_the_masters_disk(system, failover):
     with system:
         steps = system.procedure(PAGE, HEADING)
@@ -59,6 +61,7 @@ def test_trim_when_all_disks_are_full(system):
         steps.repeat(3)
 
 
+@pytest.mark.extended
 def test_retention_frees_space_when_all_disks_are_full(system):
     with system:
         steps = system.procedure(PAGE, HEADING)

@@ -18,11 +18,12 @@ from tests.drills.rolling import master_last, restart_node
 from tests.drills.system import System
 from tests.drills.systemd import read_environment
 from tests.support.certificates import Authority
+from tests.support.variants import BOTH_MODES
 from tests.support.waiting import wait_until
 
 PAGE = "security.md"
 JOINED_TOKEN_FILE = "/var/lib/replog-secrets/tokens"
-pytestmark = pytest.mark.parametrize("failover", [True, False], ids=["failover", "fixed-master"])
+pytestmark = BOTH_MODES
 
 
 def clients(system: System) -> list[Program]:
@@ -144,6 +145,7 @@ def replace_ca(system: System) -> None:
 # --- shared tokens and the cluster's CA -----------------------------------------------------------
 
 
+@pytest.mark.extended
 def test_rotate_the_token_of_each_client(tmp_path, failover):
     with System(tmp_path, failover=failover) as system:
         rotate_client_tokens(system)
@@ -159,6 +161,7 @@ def test_replace_the_ca(tmp_path, failover):
         replace_ca(system)
 
 
+@pytest.mark.extended
 def test_recover_the_secrets_of_a_lost_workstation(tmp_path, failover):
     with System(tmp_path, failover=failover) as system:
         home, old_token = system.workstation.home, token_of(system, "admin")
@@ -172,6 +175,7 @@ def test_recover_the_secrets_of_a_lost_workstation(tmp_path, failover):
         assert_refused(system, old_token)
 
 
+@pytest.mark.extended
 def test_recover_damaged_shared_tokens(tmp_path, failover):
     with System(tmp_path, failover=failover) as system:
         system.workstation.run("replog tokens create old read >old.env")
@@ -190,6 +194,7 @@ def test_recover_damaged_shared_tokens(tmp_path, failover):
         assert_refused(system, token_of(system, "old"))
 
 
+@pytest.mark.extended
 def test_recover_from_a_stolen_secret(tmp_path, failover):
     with System(tmp_path, failover=failover) as system:
         system.workstation.run("replog tokens create unknown admin >unknown.env")
@@ -207,6 +212,7 @@ def test_recover_from_a_stolen_secret(tmp_path, failover):
         assert_refused(system, token_of(system, "unknown"))
 
 
+@pytest.mark.extended
 def test_retire_a_machine(tmp_path, failover):
     with System(tmp_path, failover=failover) as system:
         secret = json.loads((system.workstation.home / "cluster.secret").read_text())
@@ -220,6 +226,7 @@ def test_retire_a_machine(tmp_path, failover):
         replace_machine(system, system.b)
 
 
+@pytest.mark.extended
 def test_stop_using_shared_tokens(tmp_path, failover):
     with System(tmp_path, failover=failover) as system:
         steps = system.procedure("upgrade.md", "Stop using shared tokens")
@@ -238,6 +245,7 @@ def test_stop_using_shared_tokens(tmp_path, failover):
 # --- token files and your own certificates --------------------------------------------------------
 
 
+@pytest.mark.extended
 def test_renew_your_own_certificate(tmp_path, failover):
     with System(tmp_path, failover=failover, deployment=PreviousDeployment()) as system:
         steps, home = system.procedure(PAGE, "Renew your own certificate"), system.workstation.home
@@ -253,6 +261,7 @@ def test_renew_your_own_certificate(tmp_path, failover):
             assert served == (home / "cert.pem").read_text()
 
 
+@pytest.mark.extended
 def test_enable_authentication(tmp_path, failover):
     deployment = PreviousDeployment(has_tokens=False)
     with System(tmp_path, failover=failover, deployment=deployment) as system:
@@ -270,6 +279,7 @@ def test_enable_authentication(tmp_path, failover):
         assert_refused(system, old_token)
 
 
+@pytest.mark.extended
 def test_start_using_shared_tokens(tmp_path, failover):
     with System(tmp_path, failover=failover, deployment=PreviousDeployment()) as system:
         steps = system.procedure(PAGE, "Start using `replog tokens`")

@@ -1,6 +1,15 @@
-"""Divides the variants of an expensive test between `make test` and `make test-long`."""
+"""Divides the variants of an expensive test among `make test`, CI and a release."""
 
 import pytest
+
+BOTH_MODES = pytest.mark.parametrize(
+    "failover",
+    [
+        pytest.param(True, id="failover"),
+        pytest.param(False, id="fixed-master", marks=pytest.mark.extended),
+    ],
+)
+"""Runs a test of a whole system with failover, and before a release also with a fixed master."""
 
 
 def slow_except(values, *quick):
