@@ -85,6 +85,13 @@ def test_accept_loss_leaves_an_intact_log_unchanged(tmp_path):
 # --- corruption inside sealed segments --------------------------------------------------
 
 
+def corrupt_entries(path, *ids):
+    for segment, number in product((path / "segments").iterdir(), ids):
+        segment.write_bytes(
+            segment.read_bytes().replace(b"entry %d " % number, b"Entry %d " % number)
+        )
+
+
 def write_sealed_segments(path, *corrupt_ids):
     """Write the segments 1, 4, 7 and 10. Opening the log checks only their last batches."""
     directory = open_directory(
@@ -97,10 +104,7 @@ def write_sealed_segments(path, *corrupt_ids):
         directory.log.append((message,), epoch=Epoch(1), committed_id=EntryId(0), time_ms=1)
         directory.log.sync()
     directory.close()
-    for segment, number in product((path / "segments").iterdir(), corrupt_ids):
-        segment.write_bytes(
-            segment.read_bytes().replace(b"entry %d " % number, b"Entry %d " % number)
-        )
+    corrupt_entries(path, *corrupt_ids)
     with closing(opened(path)) as directory:
         assert not directory.log.damage
 
@@ -115,10 +119,31 @@ def test_accepted_loss_leaves_no_corruption_in_any_segment(
     last_inode = max((tmp_path / "segments").iterdir()).stat().st_ino
     with closing(opened(tmp_path, accept_loss=True)) as directory:
         log = directory.log
+        assert directory.may_discard_damage
+        while log.damage:
+            directory.discard_first_damage()
         log.scrubber.reverify(range(1, 12))
         assert (log.first_id, log.head.last_id, log.damage) == (first_id, last_id, ())
     kept = max((tmp_path / "quarantine").iterdir())
     assert kept.stat().st_ino == last_inode, "a copy of a long tail may not fit on the disk"
+
+
+@pytest.mark.parametrize(("old_id", "lost_id"), [(2, 11), (5, 10), (5, 9), (1, 11)])
+def test_accepted_loss_of_known_damage_keeps_older_corruption(tmp_path, old_id, lost_id):
+    write_sealed_segments(tmp_path, old_id)
+    corrupt_entries(tmp_path, lost_id)
+    with closing(opened(tmp_path, accept_loss=True)) as directory:
+        assert [damage.first_id for damage in directory.log.damage] == [old_id]
+        assert directory.log.last_valid_head.last_id == lost_id - 1
+        assert not directory.may_discard_damage
+
+
+def test_known_damage_is_kept_if_the_log_would_end_in_a_corrupt_segment(tmp_path):
+    write_sealed_segments(tmp_path, 5)
+    corrupt_entries(tmp_path, 7, 9)
+    with closing(opened(tmp_path, accept_loss=True)) as directory:
+        assert (directory.log.damage[0].first_id, directory.log.last_valid_head.last_id) == (5, 11)
+        assert directory.may_discard_damage, "or no later start could give up either range"
 
 
 def test_take_over_finds_all_corruption_and_shows_its_progress(tmp_path, caplog):

@@ -78,7 +78,7 @@ CHANGES = {
         (20,),
         lambda log: truncate_at_damage(log, quarantine_label=UNCOMMITTED_LABEL),
     ),
-    "accepted loss": ((15,), lambda log: Repairer(log).quarantine_damage()),
+    "accepted loss": ((15,), lambda log: Repairer(log).quarantine_first_damage()),
     "resync": ((20,), lambda log: log.truncate(GENESIS, quarantine_label=None)),
 }
 """The entries of the last segment that cannot be read, and a change that removes them."""

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import errno
 import logging
+from contextlib import suppress
 
-from replog.core.errors import StorageError
+from replog.core.errors import DamagedLogError, StorageError
 from replog.core.messages import Damage
 from replog.core.types import EntryId, Head
 from replog.storage import repair as repairing
@@ -36,8 +37,12 @@ class Repairer:
         self._log = log
         self._rechecks_to_skip = 0
 
-    def verify_all(self) -> None:
+    def verify_all(self, *, discards_known_damage: bool = False) -> None:
         """Read every segment in full, and record all damage. Opening a log reads only its end.
+
+        With `discards_known_damage`, the damage that was known before goes to the quarantine,
+        unless the log would then end in a corrupt segment. That happens after the long read, so
+        that an interrupted read changes nothing.
 
         Raises: StorageError, SyncFailedError; see `repair`.
         """
@@ -61,6 +66,9 @@ class Repairer:
                 progress=show_progress,
                 keeps_indexes=False,
             )
+            with suppress(DamagedLogError):
+                while discards_known_damage and log.damage:
+                    self.quarantine_first_damage()
             if surveyed.gaps:
                 log.recover(frozenset(gap.damage.segment for gap in surveyed.gaps))
         if log.damage:  # A start without this check must soon find the damage too, to repair it.
@@ -68,29 +76,22 @@ class Repairer:
                 EntryId((parse_segment_name(log.damage[0].segment) or 1) - 1)
             )
 
-    def quarantine_damage(self) -> None:
-        """Move damage that no node can repair to the quarantine, with everything after it.
+    def quarantine_first_damage(self) -> None:
+        """Move the first damaged range to the quarantine, with everything after it.
 
-        If the damage is at the log start, the later segments are kept, because they can be verified
-        without it. Raises the same errors as `Log.truncate`.
+        If the damage is at the log start, only that segment is moved, because the later ones can be
+        verified without it. Raises the same errors as `Log.truncate`.
         """
-        log = self._log
+        log, head = self._log, self._log.head
         with log.writer.translate_errors("cannot move the damaged data to the quarantine"):
-            while log.damage and not log.segment_set.segments:
-                quarantined = repairing.quarantine_first_segment(log.segment_set)
-                if not quarantined:
-                    break
-                reason = (
-                    f"{quarantined[0].segment} fails verification, so the log now starts after it"
-                )
-                log.truncations += (TruncationReport(log.head, reason, quarantined),)
+            is_at_start = not log.segment_set.segments
+            if is_at_start and (moved := repairing.quarantine_first_segment(log.segment_set)):
+                reason = f"{moved[0].segment} fails verification, so the log now starts after it"
+                log.truncations += (TruncationReport(head, reason, moved),)
                 log.recover()
-        if log.damage:
-            head = log.head
-            removed = log.truncate(head, quarantine_label=ACCEPTED_LOSS_LABEL).quarantined
-            log.truncations += (
-                TruncationReport(head, f"the log is corrupt after {head}", removed),
-            )
+                return
+        moved = log.truncate(head, quarantine_label=ACCEPTED_LOSS_LABEL).quarantined
+        log.truncations += (TruncationReport(head, f"the log is corrupt after {head}", moved),)
 
     def is_still_damaged(self, damage: Damage) -> bool:
         """Return whether the range is still damaged, or still missing before the log start."""

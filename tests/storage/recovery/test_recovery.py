@@ -437,7 +437,7 @@ def test_quarantining_a_corrupt_first_segment_keeps_the_later_ones():
     _, missing = without_first(1)
     disk, log = opened(spoiled)
     assert log.damage
-    Repairer(log).quarantine_damage()
+    Repairer(log).quarantine_first_damage()
     assert (log.damage, log.head, missing_id(log)) == ((), END, missing)
     assert read(log) == ORIGINAL.lines(END.last_id, behind=missing)
     assert spoiled[FIRST] in everything(disk).values(), "in the quarantine"

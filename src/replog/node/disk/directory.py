@@ -66,6 +66,7 @@ class DataDirectory:
         reserve: SpaceReserve,
         role: Role,
         passed_flags: tuple[OneTimeFlag, ...],
+        already_applied_flags: tuple[OneTimeFlag, ...],
     ) -> None:
         self._filesystem = filesystem
         self._lock = lock
@@ -77,7 +78,7 @@ class DataDirectory:
         self.missing_tail = MissingTailFile(filesystem, path)
         self.role = role
         self.passed_flags = passed_flags
-        self.already_applied_flags = state.spent
+        self.already_applied_flags = already_applied_flags
 
     @property
     def is_taking_over(self) -> bool:
@@ -87,6 +88,16 @@ class DataDirectory:
     def should_apply_one_time_flag(self, flag: OneTimeFlag) -> bool:
         """Return whether a command-line flag was passed and no earlier start has applied it."""
         return flag in self.passed_flags and flag not in self.already_applied_flags
+
+    @property
+    def may_discard_damage(self) -> bool:
+        """Whether --accept-loss was passed, and has not been used on another loss yet."""
+        return "accept-loss" in self.passed_flags and "accept-loss" not in self.state.spent
+
+    def discard_first_damage(self) -> None:
+        """Give up the first damaged range. Raises: as `Repairer.quarantine_first_damage`."""
+        Repairer(self.log).quarantine_first_damage()
+        _store_known_commit(self.log)
 
     def with_current_url_scheme(self, members: Members | None) -> Members | None:
         """Return `members` with their URLs changed to the scheme (http or https) now in use.
@@ -273,7 +284,8 @@ def open_directory(
     Any other flag makes this verify the whole log, which takes long.
 
     Args:
-        accept_loss: move a master's corrupt range, and all after it, to the quarantine.
+        accept_loss: move the damage that any start finds, and all after it, to the quarantine.
+            Damage inside full segments is only recorded; see `may_discard_damage`.
         has_failover: a log that is created now, or was just restored from a backup, uses failover.
         new_id: creates the node id of a new directory.
 
@@ -307,19 +319,22 @@ def open_directory(
         log = reserve.write_within(open_log)  # Recovery copies a torn batch to the quarantine.
         passed_flags = _one_time_flags(role, take_over=take_over, accept_loss=accept_loss)
         applied_flags = tuple(flag for flag in state.spent if flag in passed_flags)
+        accept_loss = "accept-loss" in passed_flags and "accept-loss" not in applied_flags
+        known_damage = set(log.damage)
         if set(passed_flags) - set(applied_flags):
             # Damage that turned up only later would leave the cluster without a master again, and
             # the flag would be spent.
-            Repairer(log).verify_all()
-        accept_loss = "accept-loss" in passed_flags and "accept-loss" not in applied_flags
-        if accept_loss:
-            Repairer(log).quarantine_damage()
-        # The commit index may come from the last trailer. The node serves entries up to it, so it
-        # must not be forgotten if that batch is truncated.
-        log.store_commit_mark(min(log.known_committed, log.durable.last_id))
+            Repairer(log).verify_all(discards_known_damage=accept_loss)
+        spent_flags = applied_flags
+        had_loss = known_damage or log.warnings or state.is_loss_unsettled
+        if accept_loss and had_loss and log.damage and known_damage.isdisjoint(log.damage):
+            # Safety: the operator accepted the known loss, and not that of older corruption. The
+            # flag is spent now, or an automatic restart would give up those entries too.
+            spent_flags = (*applied_flags, "accept-loss")
+        _store_known_commit(log)
         new_state = replace(
             _state_after_open(state, log, role, has_failover=has_failover, accept_loss=accept_loss),
-            spent=applied_flags,
+            spent=spent_flags,
         )
         if new_state != state:
             state = new_state
@@ -331,8 +346,24 @@ def open_directory(
         lock.close()
         raise
     return DataDirectory(
-        filesystem, path, lock, state, log, reserve=reserve, role=role, passed_flags=passed_flags
+        filesystem,
+        path,
+        lock,
+        state,
+        log,
+        reserve=reserve,
+        role=role,
+        passed_flags=passed_flags,
+        already_applied_flags=applied_flags,
     )
+
+
+def _store_known_commit(log: Log) -> None:
+    """Store the commit index, which may come from the last trailer.
+
+    The node serves entries up to it, so it must not be forgotten if that batch is truncated.
+    """
+    log.store_commit_mark(min(log.known_committed, log.durable.last_id))
 
 
 def _state_after_open(

@@ -462,9 +462,8 @@ LOST_TAIL_REASON = (
     "Without such a master, all voters must be reachable to elect the voter with the most "
     "up-to-date log. If a voter is permanently lost, or none has all committed entries, start the "
     "most up-to-date node (the highest last_epoch in GET /health, then the highest last_id) once "
-    "with --role master --accept-loss. That also gives up everything after any old corruption, so "
-    "first check the node with `replog verify`. Add --take-over if a majority is permanently lost, "
-    "or if no master is elected although that node is still the most up to date"
+    "with --role master --accept-loss. Add --take-over if a majority is permanently lost, or if "
+    "no master is elected although that node is still the most up to date"
 )
 LOST_ENTRIES_REASON = (
     "this node may have lost entries, and is waiting for the other nodes to supply them"

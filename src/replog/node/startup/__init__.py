@@ -3,6 +3,7 @@
 bootstrap           builds the core from the settings and the data directory
 setting_checks      finds the settings that have no effect
 take_over           checks a forced promotion
+accept_loss         asks the other nodes before old corruption is given up
 restore_from_peers  rebuilds a data directory from other nodes
 restore_target      marks the directory of a restore until that has finished
 """

@@ -36,15 +36,16 @@ async def check_take_over(directory: DataDirectory, token: str | None) -> None:
             f"--take-over: {directory.path} holds no log, so nothing was changed. Use the flag on "
             "the node with the most up-to-date log, and start this node without it"
         )
-    if directory.should_apply_one_time_flag("accept-loss"):
-        return
     if log.damage:
         raise ConfigurationError(
             f"--take-over: {describe_damage(log.damage[0])}. Start this node without the flag, so "
             f"that it can repair its log from another node. {CORRUPTION_ADVICE}. As a last resort, "
-            "add --accept-loss, which keeps only the entries before the damage"
+            "start it once without either flag, and then with --take-over --accept-loss, which "
+            "keeps only the entries before the damage"
         )
-    replies = await asyncio.gather(*(_query(member, token) for member in _others(directory)))
+    if directory.should_apply_one_time_flag("accept-loss"):
+        return
+    replies = await asyncio.gather(*(_query(member, token) for member in other_members(directory)))
     survivors = [one for one in replies if one and one.hello.log_id == directory.state.log_id]
     best = max(survivors, key=lambda survivor: survivor.head.position, default=None)
     if best is not None and best.head.position > log.durable.position:
@@ -56,7 +57,8 @@ async def check_take_over(directory: DataDirectory, token: str | None) -> None:
         )
 
 
-def _others(directory: DataDirectory) -> list[Member]:
+def other_members(directory: DataDirectory) -> list[Member]:
+    """Return the other nodes of the stored membership, which a fixed master's log lacks."""
     members = directory.with_current_url_scheme(directory.log.members)
     nodes = () if members is None else members.nodes
     return [node for node in nodes if node.node_id != directory.state.node_id]
@@ -77,7 +79,7 @@ def warn_about_one_time_flags(directory: DataDirectory) -> None:
     """Log what each flag gives up, and what the operator must do to prevent two masters."""
     for warning in spent_flag_warnings(directory.already_applied_flags):
         _log.warning("%s", warning)
-    last_id = directory.log.durable.last_id
+    last_id = directory.log.last_valid_head.last_id
     if directory.should_apply_one_time_flag("accept-loss"):
         _log.warning(
             "--accept-loss gives up the entries after %d unless a running node supplies them. "
@@ -86,7 +88,7 @@ def warn_about_one_time_flags(directory: DataDirectory) -> None:
         )
     if not directory.should_apply_one_time_flag("take-over"):
         return
-    if others := ", ".join(member.url for member in _others(directory)):
+    if others := ", ".join(member.url for member in other_members(directory)):
         lost = f"each lost node (the other members are {others})"
         danger = "If they return with their data, they can elect a second master and acknowledge"
     else:
