@@ -37,11 +37,13 @@ async def check_take_over(directory: DataDirectory, token: str | None) -> None:
             "the node with the most up-to-date log, and start this node without it"
         )
     if log.damage:
+        last_resort = "add --accept-loss"
+        if "accept-loss" in directory.passed_flags:
+            last_resort = "start it once with neither flag and then again with both"
         raise ConfigurationError(
             f"--take-over: {describe_damage(log.damage[0])}. Start this node without the flag, so "
             f"that it can repair its log from another node. {CORRUPTION_ADVICE}. As a last resort, "
-            "start it once without either flag, and then with --take-over --accept-loss, which "
-            "keeps only the entries before the damage"
+            f"{last_resort}, which keeps only the entries before the damage"
         )
     if directory.should_apply_one_time_flag("accept-loss"):
         return
