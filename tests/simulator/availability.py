@@ -13,7 +13,12 @@ from functools import partial
 from msgspec import structs
 
 from replog.core.effects import Stored
-from replog.core.events import DelayChanged, LeaderTransferRequested, Received
+from replog.core.events import (
+    DelayChanged,
+    LeaderTransferRequested,
+    MemberChangeRequested,
+    Received,
+)
 from replog.core.messages import VoteRequest
 from replog.core.types import LogRecency, Tick
 from tests.simulator.actions import isolate_master, trim
@@ -82,7 +87,8 @@ def check_availability(world: World) -> None:
         return
     if world.profile.is_election_history:
         world.random.choice((_check_disturbed_minority, _check_operations))(world, minority)
-    _check_failover(world, minority)
+    [last_check] = world.random.choices((_check_failover, _check_removal), (4, 1))
+    last_check(world, minority)
 
 
 def _check_prompt_responses(world: World, nodes: list[SimNode]) -> None:
@@ -178,6 +184,26 @@ def _check_failover(world: World, minority: list[SimNode]) -> None:
             _keep_asking_for_votes(node)
     _require_append(world, timeout + ELECTION_TIME_MAX, "after the loss of the master")
     world.run_for(timeout // 3)  # An isolated master must step down.
+
+
+def _check_removal(world: World, minority: list[SimNode]) -> None:
+    """Remove a healthy voter while a minority is down, which must not cost the majority."""
+    world.count("availability: removal")
+    world.kept_down.update(minority)
+    for node in minority:
+        world.faults.kill(node)
+    world.run_for(COMMIT_TIME_MAX)
+    master, voters = world.master, world.membership.voters
+    leaving = next(node for node in voters if node is not master and node not in minority)
+    master.deliver(MemberChangeRequested(remove_node_id=leaving.node_id))
+    world.run_for(seconds(0.5))
+    _require_append(world, COMMIT_TIME_MAX, "after a removal was requested")
+    world.kept_down.clear()
+    world.end_outages()
+    is_removed = world.clock.wait_for(
+        lambda: leaving not in world.membership.nodes, within=seconds(5.0)
+    )
+    _require(world, is_removed, f"{leaving.name} is not removed")
 
 
 def _keep_asking_for_votes(node: SimNode) -> None:

@@ -33,18 +33,21 @@ if TYPE_CHECKING:
     from tests.simulator.world import World
 
 
-def prepare(world: World) -> None:
-    """Prolong the states that otherwise last only moments: a bootstrap, or having non-voters.
+def delay_promotions(world: World) -> None:
+    """Prolong the states that otherwise last only moments: a single voter, or non-voters.
 
-    A node gets no vote while some voter cannot reach it.
+    A node gets no vote while another one cannot reach it.
     """
     network, founders = world.network, world.membership.nodes
+    if world.random.random() < 0.5:
+        return
     if not world.profile.starts_after_bootstrap:
+        world.count("lasting single voter")
         network.sever(founders[1].name, founders[2].name)
-        world.clock.after(_duration(world) + seconds(1.0), network.severed.clear)
-    elif world.random.random() < 0.5:
-        spares = [node for node in world.nodes if node not in founders]
-        for spare in spares:
+        if world.profile.is_election_history:
+            world.clock.after(_duration(world) + seconds(1.0), network.severed.clear)
+    elif world.profile.is_election_history:
+        for spare in (node for node in world.nodes if node not in founders):
             world.count("lasting non-voter")
             network.sever(spare.name, founders[-1].name)
             world.membership.add()
@@ -113,6 +116,20 @@ def delay_messages(world: World, node: SimNode) -> None:
 def hang_disk(world: World, node: SimNode) -> None:
     if node.writer is not None:
         node.writer.hangs_until = world.clock.now + _duration(world)
+
+
+def fill_disk(world: World, node: SimNode) -> None:
+    node.disk.is_full = True
+    world.clock.after(_duration(world), partial(setattr, node.disk, "is_full", False))
+
+
+def interrupt_write(world: World, node: SimNode) -> None:
+    """Break a node's links while its disk hangs in a write, which may then be refused."""
+    hang_disk(world, node)
+    if world.random.random() < 0.5:
+        fill_disk(world, node)
+    world.clients.append(concern="majority")
+    world.clock.after(seconds(0.02), partial(_act_unless_over, cut_off, world, node))
 
 
 def hang_disk_and_reconnect(world: World, node: SimNode) -> None:
@@ -197,11 +214,14 @@ TARGETED_FAULTS = (
     hang_disk_and_reconnect,
     hang_other_disks,
     cut_off,
+    fill_disk,
+    interrupt_write,
 )
 HANDLERS = {
     "cut off": cut_off,
     "delay messages": delay_messages,
     "hang disk": hang_disk,
+    "interrupt a write": interrupt_write,
     "start rival campaigns": start_rival_campaigns,
     "send requests": send_requests,
     "imitate former members": imitate_former_members,

@@ -108,9 +108,9 @@ class FreshnessChecker:
             )
         if not read.is_linearizable and read.max_lag is None:
             waited = now - read.sent_at
-            is_late = (
+            has_timed_out = (
                 read.timeout is not None
                 and self._longest_real_duration(waited) >= read.timeout * UNITS_PER_TICK
             )
-            if not is_late and not is_stopping:
+            if not has_timed_out and not is_stopping:
                 raise_violation("P4", f"{read} received {answer} at {now}: before its timeout")

@@ -90,8 +90,8 @@ def _simulate(world: World) -> None:
         world.start_later(node, within=2000)
     if world.profile.starts_after_bootstrap:
         world.clock.wait_for(lambda: world.membership.is_stable, within=seconds(10.0))
-    if world.profile.is_election_history:
-        election_faults.prepare(world)
+    if world.profile.has_failover:
+        election_faults.delay_promotions(world)
     for _ in range(world.profile.steps):
         world.run_for(world.random.randint(*world.profile.gap))
         actions.act(world, HANDLERS)

@@ -195,8 +195,8 @@ class IdempotencyChecker:
             key = self.key_at.get(outcome.id or 0)
             if key not in append.keys:
                 raise_violation("P6", f"{append} received {outcome}, but that entry has key {key}")
-            is_same = self._matches_stored_append(append)
-            if is_same:
+            is_same_append = self._matches_stored_append(append)
+            if is_same_append:
                 raise_violation(
                     "P6", f"{append} received {outcome}, but it equals the stored append"
                 )

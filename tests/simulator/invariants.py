@@ -140,8 +140,8 @@ class Checker:
             is_unique = len(batches) == 1 or self.keys.is_retried(message)
             if not is_unique:
                 raise_violation("P1", f"{message!r} is in two batches")
-            is_allowed = self.keys.may_be_stored(message)
-            if not is_allowed:
+            may_be_stored = self.keys.may_be_stored(message)
+            if not may_be_stored:
                 raise_violation("P3", f"{message!r} was refused but is stored")
         self.common_payloads.record_batch(batch)
 
@@ -427,8 +427,10 @@ class Checker:
     def _check_refused(self, append: Append, outcome: Refused, *, is_replaced: bool) -> None:
         self.common_payloads.record_refusal(append)
         for message in (each for each in append.messages if each not in COMMON_PAYLOADS):
-            is_allowed = message not in self.batches_by_message or self.keys.may_be_stored(message)
-            if not is_allowed:
+            may_be_stored = message not in self.batches_by_message or self.keys.may_be_stored(
+                message
+            )
+            if not may_be_stored:
                 raise_violation("P3", f"{message!r} was refused but is stored")
         # A master that has been replaced, or cannot read its log, may not know the key.
         may_lack_key = self.nodes[append.node].has_read_errors or is_replaced

@@ -104,6 +104,7 @@ ELECTION_ACTIONS: dict[str, float] = {
     "cut off": 3.0,
     "delay messages": 3.0,
     "hang disk": 1.0,
+    "interrupt a write": 1.5,
     "ask a replaced master": 0.5,
     "lose power everywhere": 0.5,
     "suspend": 0.5,

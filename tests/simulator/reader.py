@@ -179,14 +179,14 @@ class DurableView:
             return []
         files = self.files()
         scanned_count = len(self._files)
-        is_same = scanned_count <= len(files) and all(
+        has_only_grown = scanned_count <= len(files) and all(
             old.name == name
             and old.inode is inode
             and old.rewrites == inode.rewrites
             and old.stop <= len(inode.durable)
             for old, (name, inode) in zip(self._files, files, strict=False)
         )
-        if not is_same:
+        if not has_only_grown:
             self._files.clear()
             self.ends.clear()
             self.hashes.clear()

@@ -665,10 +665,10 @@ def test_new_master_replaces_a_link_on_which_no_hello_arrived() -> None:
     recover_without_an_operator(world)
 
 
-def test_learner_gets_no_vote_until_it_has_a_batch_of_the_take_over() -> None:
+def test_non_voter_gets_no_vote_until_it_has_a_batch_of_the_take_over() -> None:
     """It could not use that vote, so nobody could be elected if the new master then restarted."""
     world = cluster()
-    survivor, learner = world.secondaries
+    survivor, non_voter = world.secondaries
     world.faults.wipe(world.master)
     kill_nodes(world, [survivor])
     survivor.role = Role.MASTER
@@ -677,9 +677,9 @@ def test_learner_gets_no_vote_until_it_has_a_batch_of_the_take_over() -> None:
     wait_until(world, lambda: survivor.is_leading)
     peers = survivor.core.leader.replicas.peers
     wait_until(world, lambda: any(peer.state is LinkState.STREAMING for peer in peers))
-    learner.suspend()
+    non_voter.suspend()
     world.run_for(seconds(1.0))
-    kill_nodes(world, [survivor, learner])
+    kill_nodes(world, [survivor, non_voter])
     recover_without_an_operator(world)
 
 

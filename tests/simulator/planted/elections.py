@@ -22,6 +22,9 @@ BROKEN_RULES = {
         "=state.epoch_owner",
         "=None if log.members else state.epoch_owner",
     ),
+    "vote twice in an epoch": edit(
+        Raft, "_handle_vote_request", "candidate == self.voted_for", "is_up_to_date"
+    ),
     "count a vote of an earlier epoch": edit(
         Raft, "_handle_vote_response", "or vote.epoch != self.epoch + is_pre_vote", ""
     ),
@@ -36,6 +39,12 @@ BROKEN_RULES = {
         "advance_commit_index",
         "match >= self._noop_sort_key",
         "match[0] >= self._noop_sort_key[0]",
+    ),
+    "count a non-voter for a commit": edit(
+        Leader, "_quorum_match", " and peer.node_id in voters", ""
+    ),
+    "send a membership before it is durable": edit(
+        Leader, "dispatch", "self._pending_membership is None", "True"
     ),
     "trim before the commit": edit(Leader, "tick", " and self.can_change_membership", ""),
     "change the membership before the last change is committed": edit(

@@ -169,10 +169,10 @@ BUGS = (
         test=f"{SCENARIOS}test_corruption_behind_a_read_error_is_repaired_once_the_error_passes",
     ),
     PlantedBug(
-        "promote a learner that missed the take-over",
+        "promote a non-voter that missed the take-over",
         "P9",
         edit(MembershipChanges, "next_membership", "self._has_latest_epoch(peer)", "True"),
-        test=f"{SCENARIOS}test_learner_gets_no_vote_until_it_has_a_batch_of_the_take_over",
+        test=f"{SCENARIOS}test_non_voter_gets_no_vote_until_it_has_a_batch_of_the_take_over",
     ),
     PlantedBug(
         "repeat leader checks that are too slow for a read",

@@ -13,7 +13,15 @@ from dataclasses import dataclass
 from math import inf
 
 from replog.core.consumers import ConsumerState
-from replog.core.effects import AnswerConsumer, Effect, Persist, Send, StoreCommitId
+from replog.core.effects import (
+    AnswerAppend,
+    AnswerConsumer,
+    Effect,
+    Persist,
+    Send,
+    StoreCommitId,
+    Stored,
+)
 from replog.core.events import (
     BatchesSent,
     Event,
@@ -196,19 +204,23 @@ class LeadershipRules:
         match effect:
             case Send(link, message):
                 self._check_message(link, message)
-            case StoreCommitId(committed_id) if not self.is_alone:
-                head = self._heads[self.committed_number]
-                is_counted = self.knows_commit_index and committed_id <= head.last_id
-                is_known = committed_id <= self._checker.committed_id or (
-                    not self._process.trusts_disks and not self.knows_commit_index
-                )
-                rule = "a commit needs a majority for a batch of the leader's epoch"
-                self._require(is_counted or is_known, rule, committed_id, self._streams)
+            case StoreCommitId(last_id) | AnswerAppend(_, Stored(last_id=last_id)):
+                self._check_commit(last_id)
             case Persist():
                 self._check_batch(effect)
             case AnswerConsumer(_, ConsumerState(holder=holder)):
                 is_committed = self._lease_numbers.get(holder, inf) <= self.committed_number
                 self._require(is_committed, "a lease is granted once it is committed", effect)
+
+    def _check_commit(self, last_id: int) -> None:
+        is_counted = (
+            self.knows_commit_index and last_id <= self._heads[self.committed_number].last_id
+        )
+        is_inherited = last_id <= self._checker.committed_id or (
+            not self._process.trusts_disks and last_id <= self._heads[0].last_id
+        )
+        rule = "a commit needs a majority for a batch of the leader's epoch"
+        self._require(is_counted or is_inherited or self.is_alone, rule, last_id, self._streams)
 
     def check_committed_members(self, members: Members) -> None:
         """Check a membership that the core calls committed."""

@@ -81,9 +81,11 @@ class PromiseRules:
             case Persist(epoch=epoch):
                 self._require_durable(epoch, process.vote)
                 self._require_own_epoch()
+                self._require(not process.has_lost_tail, "an election resolves a lost tail")
             case PersistBatches(batches) if not is_leader:
                 is_current = all(one.epoch == process.epoch for one in batches)
-                self._require(is_current, "only the current leader extends a log", process.epoch)
+                rule = "a follower stores only the batches of its current leader's link"
+                self._require(is_current and process.match_id is not None, rule, process.epoch)
             case StoreEpoch(epoch):
                 self._require(epoch >= process.epoch, "the epoch never falls", effect)
             case StoreLogId():
