@@ -69,6 +69,8 @@ class PromiseRules:
                 rule = "a lost tail is durably recorded before committed entries are truncated"
                 self._require(self._stored_state["is_loss_unsettled"], rule, head)
                 self._promises.has_lost_tail = True
+            case LogTruncated() if not self._process.has_lost_tail:
+                self._promises.membership_number = 0  # An uncommitted membership may be gone.
 
     def check(self, effect: Effect, event: Event | None, *, is_leader: bool) -> None:
         process = self._process
@@ -95,7 +97,7 @@ class PromiseRules:
                 rule = "a lost tail is recorded until the node has caught up or is elected"
                 self._require(has_caught_up or is_leader, rule, event)
                 self._promises.has_lost_tail = False
-            case TruncateLog(to, is_uncommitted=True):
+            case TruncateLog(to, is_trimmed=False, is_uncommitted=True):
                 rule = "committed entries are not quarantined as uncommitted"
                 self._require(not self._removes_committed_entries(to), rule, effect)
             case StoreCommitId(committed_id) if not is_leader:
