@@ -111,6 +111,18 @@ def test_node_whose_only_membership_is_corrupt_finds_its_peers_without_a_master(
     recover_without_an_operator(world)
 
 
+def test_failover_is_not_enabled_when_an_unreachable_founder_falls_silent() -> None:
+    world = World(FastRandom(0), quiet_profile(has_failover=True))
+    master, first, second = world.nodes
+    world.network.sever(first.name, second.name)
+    start_nodes(world, world.nodes)
+    wait_until(world, lambda: world.is_serving)
+    world.run_for(seconds(1.0))
+    second.suspend()
+    world.run_for(seconds(4.0))
+    assert master.core.members is None
+
+
 def test_first_master_enables_failover_only_with_an_intact_log() -> None:
     world = World(
         FastRandom(0), replace(quiet_profile(has_failover=True), waits_for_all_founders=False)

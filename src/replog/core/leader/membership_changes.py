@@ -242,8 +242,12 @@ class MembershipChanges:
         return not blocked_voters
 
     def _is_caught_up(self, peer: Peer) -> bool:
-        """Return whether the leader has sent the peer its whole log, acknowledged or not."""
-        return peer.state is LinkState.STREAMING and peer.sent_head == self._state.written_head
+        """Return whether the leader has sent a healthy peer its whole log, acknowledged or not.
+
+        A silent peer may have failed, and the checks of reachability skip it.
+        """
+        is_streaming = peer.state is LinkState.STREAMING and peer.is_active
+        return is_streaming and peer.sent_head == self._state.written_head
 
     def _has_latest_epoch(self, peer: Peer) -> bool:
         """Return whether a peer has stored a batch of the last epoch in this log.
