@@ -39,14 +39,12 @@ def delay_promotions(world: World) -> None:
     A node gets no vote while another one cannot reach it.
     """
     network, founders = world.network, world.membership.nodes
-    if world.random.random() < 0.5:
-        return
     if not world.profile.starts_after_bootstrap:
         world.count("lasting single voter")
         network.sever(founders[1].name, founders[2].name)
         if world.profile.is_election_history:
             world.clock.after(_duration(world) + seconds(1.0), network.severed.clear)
-    elif world.profile.is_election_history:
+    elif world.profile.is_election_history and world.random.random() < 0.5:
         for spare in (node for node in world.nodes if node not in founders):
             world.count("lasting non-voter")
             network.sever(spare.name, founders[-1].name)
@@ -118,6 +116,13 @@ def hang_disk(world: World, node: SimNode) -> None:
         node.writer.hangs_until = world.clock.now + _duration(world)
 
 
+def read_while_disk_hangs(world: World, node: SimNode) -> None:
+    """A master whose disk hangs can confirm its leadership, but cannot commit."""
+    hang_disk(world, node)
+    for delay in (seconds(0.05), seconds(0.2)):
+        world.clock.after(delay, partial(_act_unless_over, send_requests, world, node))
+
+
 def fill_disk(world: World, node: SimNode) -> None:
     node.disk.is_full = True
     world.clock.after(_duration(world), partial(setattr, node.disk, "is_full", False))
@@ -125,7 +130,8 @@ def fill_disk(world: World, node: SimNode) -> None:
 
 def interrupt_write(world: World, node: SimNode) -> None:
     """Break a node's links while its disk hangs in a write, which may then be refused."""
-    hang_disk(world, node)
+    if node.writer is not None:
+        node.writer.hangs_until = world.clock.now + 2 * _duration(world)
     if world.random.random() < 0.5:
         fill_disk(world, node)
     world.clients.append(concern="majority")
@@ -167,7 +173,7 @@ def start_rival_campaigns(world: World, _: SimNode) -> None:
 def send_requests(world: World, node: SimNode) -> None:
     """Ask for what a master must not do too early: reads, a trim or a membership change."""
     random = world.random
-    for reader in random.sample(world.nodes, 2):
+    for reader in random.sample(world.nodes, 3):
         world.clients.read(reader, is_linearizable=True, timeout=300)
     match random.randrange(6):
         case 0:
@@ -210,7 +216,7 @@ def imitate_former_members(world: World, node: SimNode) -> None:
 TARGETED_FAULTS = (
     restart_at_once,
     delay_messages,
-    hang_disk,
+    read_while_disk_hangs,
     hang_disk_and_reconnect,
     hang_other_disks,
     cut_off,

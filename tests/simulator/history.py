@@ -5,13 +5,13 @@ PURE.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from unittest.mock import patch
 
 from replog.core.effects import Stored
 from tests.simulator import actions, availability, election_faults
 from tests.simulator.clock import UNITS_PER_SECOND, seconds
-from tests.simulator.profile import draw_profile, focus_on_elections
+from tests.simulator.profile import SINGLE_VOTER_ACTIONS, draw_profile, focus_on_elections
 from tests.simulator.reader_threads import read_lines
 from tests.simulator.requests import Append, Read
 from tests.simulator.rng import FastRandom
@@ -27,6 +27,8 @@ TIME_PER_LOST_SEGMENT = seconds(5.0)
 RETRY_INTERVAL = seconds(0.5)
 ELECTION_SEEDS = range(1, 2**63, 3)
 """With failover, every third history is an election history."""
+FAST_ELECTION_SEEDS = ELECTION_SEEDS[:32]
+"""The election histories that `make test` runs."""
 HANDLERS = actions.HANDLERS | election_faults.HANDLERS
 
 
@@ -62,6 +64,8 @@ def run(
     )
     if has_failover and is_capped and steps is None and focus is None and seed in ELECTION_SEEDS:
         profile = focus_on_elections(random, profile)
+    elif has_failover and not profile.starts_after_bootstrap and focus is None:
+        profile = replace(profile, actions=profile.actions | SINGLE_VOTER_ACTIONS)
     world = World(random, profile, trace)
     world.add_trace(None, f"seed {seed}: {profile}")
     try:

@@ -100,6 +100,7 @@ class Network:
         self.corrupts = 0
         self.duplicates = 0
         self.replay_rate = 0.0
+        self._granted_votes: dict[str, list[Message]] = {}
         self.counts: dict[str, int] = {}
 
     def dial(
@@ -310,11 +311,17 @@ class Network:
 
     def _maybe_replay(self, end: Endpoint, message: Message) -> None:
         """Sometimes repeat an old vote or confirmation, just when the receiver awaits a new one."""
-        if self.replay_rate and isinstance(message, REPLAYED_MESSAGES):
-            earlier = end.replayable.setdefault(type(message), [])
-            if earlier and self._random.random() < self.replay_rate:
-                self.count(f"replay: {type(message).__name__}")
-                self._enqueue(end.peer, self._random.choice(earlier[-4:]))
+        if not (self.replay_rate and isinstance(message, REPLAYED_MESSAGES)):
+            return
+        earlier = end.replayable.setdefault(type(message), [])
+        is_vote = isinstance(message, VoteResponse)
+        if is_vote:  # A link rarely lasts for two campaigns of one candidate.
+            route = f"{end.host.name}/{end.process} to {end.peer.host.name}"
+            earlier = self._granted_votes.setdefault(route, [])
+        if earlier and self._random.random() < self.replay_rate:
+            self.count(f"replay: {type(message).__name__}")
+            self._enqueue(end.peer, self._random.choice(earlier[-4:]))
+        if not is_vote or message.is_granted:
             earlier.append(message)
 
     def _maybe_corrupt(self, message: Message) -> Message:

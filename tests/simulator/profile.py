@@ -123,6 +123,13 @@ ELECTION_LOSSES = {
 }
 """The faults that only some of those histories have, because a majority may then not suffice."""
 
+SINGLE_VOTER_ACTIONS = {
+    "lose tail": 6.0,
+    "lose tail with a lagging secondary": 3.0,
+    "corrupt disk": 3.0,
+}
+"""The weights that differ in histories that delay the bootstrap, and so keep a single voter."""
+
 FAULT_TRIGGERS = ("epoch", "vote", "transfer", "no-op", "report", "rejoin", "membership")
 
 REQUIRED_ACTIONS = frozenset(

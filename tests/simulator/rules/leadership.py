@@ -35,7 +35,7 @@ from replog.core.events import (
     Ticked,
     Written,
 )
-from replog.core.leader.leader import LEADER_TRANSFER_TIMEOUT
+from replog.core.leader.leader import DISK_RETRY_AFTER, LEADER_TRANSFER_TIMEOUT
 from replog.core.membership import Members
 from replog.core.messages import (
     Acknowledgement,
@@ -99,7 +99,7 @@ class LeadershipRules:
         self._lease_numbers: dict[str, int] = {}
         """The batch that first stored the lease of each holder."""
         self.started_at = self._quorum_heard_at = self._transfer_ends_at = process.now
-        self._grown_at = process.now
+        self._grown_at = self._retry_at = self._ticked_at = process.now
         self._transferee: NodeId | None = None
         self._count_copies()
 
@@ -147,6 +147,7 @@ class LeadershipRules:
         process = self._process
         match event:
             case Ticked(now):
+                self._check_no_op_is_retried()
                 heard_at = self.majority_value(self._heard_at, own=now)
                 self._quorum_heard_at = max(self._quorum_heard_at, heard_at)
                 is_heard = now - self._quorum_heard_at <= self._timeouts.check_quorum
@@ -163,6 +164,7 @@ class LeadershipRules:
             case Persisted():
                 self._count_copies()
             case PersistRefused():
+                self._retry_at = process.now + DISK_RETRY_AFTER
                 number, leases = len(self._heads), self._lease_numbers.items()
                 self._lease_numbers = {holder: one for holder, one in leases if one < number}
                 if self._membership_number == number:
@@ -176,6 +178,13 @@ class LeadershipRules:
                 self._start_transfer(None)
             case MemberChangeRequested():
                 self._removals.add(event.remove_node_id)
+
+    def _check_no_op_is_retried(self) -> None:
+        """Check the previous tick, whose effects are known by now."""
+        has_no_op = self._was_alone or len(self._heads) > 1 or self._process.is_writing
+        rule = "a no-op that the disk refused is written again"
+        self._require(has_no_op or self._ticked_at < self._retry_at, rule)
+        self._ticked_at = self._process.now
 
     def _start_transfer(self, transferee: NodeId | None) -> None:
         if not self.is_alone:
@@ -316,10 +325,13 @@ class LeadershipRules:
     def _check_promotion(self, node: NodeId, old: Members) -> None:
         process, stream = self._process, self._matched_streams().get(node)
         self._require(not process.damage, "a leader with a damaged log adds no voter", node)
-        is_ready = stream and stream.sent == process.head
+        is_active = node in self._active_nodes(self._timeouts.suspected_after)
+        is_ready = is_active and stream.sent == process.head
         if is_ready and old.nodes:
             is_ready = old.get(node) and stream.stored.epoch == process.head.epoch
-        self._require(is_ready, "only a non-voter that has caught up is promoted", node, stream)
+        self._require(
+            is_ready, "only an active non-voter that has caught up is promoted", node, stream
+        )
         for voter in self._active_nodes(self._timeouts.heartbeat_interval):
             is_reached = voter == node or node in self._reachable.get(voter, ())
             is_exempt = old.nodes and voter not in old.voters
