@@ -17,7 +17,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -27,10 +27,10 @@ from reliability.mutation.probes import install_probes
 
 ENDLESS_LOOP_FACTOR, ENDLESS_LOOP_S_MIN = 20, 3
 """A test fails if it takes this many times its usual CPU time, plus this many seconds."""
-TEST_OVERHEAD_S = 0.002
+TEST_OVERHEAD_S = 0.005
 """Roughly what a test costs in a new process on top of its recorded CPU time."""
-FUNCTION_KILL_WEIGHT, MODULE_KILL_WEIGHT = 30, 1
-"""How much an earlier kill in the same function or module raises a test's chance of another."""
+KILL_CHANCE_INITIAL, PRIOR_RUNS = 0.1, 2
+"""The chance of a kill that is assumed for an untried test, and how many runs that estimate is worth."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,9 @@ class Runner:
         names = "".join(mutant.name for mutant in mutants).encode()
         self._sources_hash = _hash(names, *(path.read_bytes() for path in sorted(sources)))
         self._kills = defaultdict[str, Counter[str]](Counter)
-        """How many mutants each test has killed, by function and by module."""
+        """For each module and function, how many of its mutants each test id has killed."""
+        self._passes = defaultdict[str, Counter[str]](Counter)
+        """For each module and function, how many of its mutants each test version has let pass."""
         self.outcomes: dict[str, str] = {}
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
@@ -94,7 +96,8 @@ class Runner:
         tests = self._tests_with_coverage(session.items)
         with shelve.open(self._directory / "mutants") as results:
             for mutant in self._mutants:
-                self._count_kill(mutant, results.get(mutant.name, Result()))
+                result = results.get(mutant.name, Result())
+                self._count_runs(mutant, result.killer, result.passed_versions)
             for mutant in self._selected:
                 result = results.get(mutant.name, Result())
                 reaching = [one for one in tests if mutant.name in one.coverage.reached_mutants]
@@ -140,7 +143,7 @@ class Runner:
         if any(test.version == result.killer_version for test in tests):
             return "killed"
         tests = [test for test in tests if test.version not in result.passed_versions]
-        tests.sort(key=partial(self._cost_per_kill, mutant, result))
+        tests = self._most_promising_first(mutant, result, tests)
         passed = multiprocessing.RawValue("i", -1)
 
         def run() -> None:
@@ -158,28 +161,38 @@ class Runner:
             return "survived"
         is_alive = _succeeds_in_fork(run)
         assert passed.value >= 0, f"{mutant.name} cannot be applied"
-        result.passed_versions.update(test.version for test in tests[: passed.value])
+        passed_versions = {test.version for test in tests[: passed.value]}
+        result.passed_versions |= passed_versions
         if is_alive:
+            self._count_runs(mutant, "", passed_versions)
             return "survived" if passed.value == len(tests) else "undecided"
         killer = tests[passed.value]
         result.killer, result.killer_version = killer.item.nodeid, killer.version
-        self._count_kill(mutant, result)
+        self._count_runs(mutant, result.killer, passed_versions)
         return "killed"
 
-    def _cost_per_kill(self, mutant: Mutant, result: Result, test: Candidate) -> float:
-        test_id = test.item.nodeid
-        if test_id == result.killer:
-            return 0
-        chance = (
-            1
-            + FUNCTION_KILL_WEIGHT * self._kills[mutant.function_name][test_id]
-            + MODULE_KILL_WEIGHT * self._kills[mutant.module][test_id]
-        )
-        return (test.coverage.cpu_s + TEST_OVERHEAD_S) / chance
+    def _most_promising_first(
+        self, mutant: Mutant, result: Result, tests: list[Candidate]
+    ) -> list[Candidate]:
+        """Sort tests by CPU time per expected kill, after the one that killed the mutant before."""
+        costs: dict[str, float] = {}
+        variants = Counter[str]()
+        for test in sorted(tests, key=lambda test: test.coverage.cpu_s):
+            test_id, chance = test.item.nodeid, KILL_CHANCE_INITIAL
+            for scope in (mutant.module, mutant.function_name):
+                kills, passes = self._kills[scope][test_id], self._passes[scope][test.version]
+                chance = (kills + PRIOR_RUNS * chance) / (kills + passes + PRIOR_RUNS)
+            # The variants of a parametrised test tend to pass or fail together.
+            function_id = test_id.partition("[")[0]
+            variants[function_id] += 1
+            cost = (test.coverage.cpu_s + TEST_OVERHEAD_S) * variants[function_id] / chance
+            costs[test_id] = 0 if test_id == result.killer else cost
+        return sorted(tests, key=lambda test: costs[test.item.nodeid])
 
-    def _count_kill(self, mutant: Mutant, result: Result) -> None:
-        for scope in (mutant.function_name, mutant.module):
-            self._kills[scope][result.killer] += 1
+    def _count_runs(self, mutant: Mutant, killer: str, passed_versions: set[str]) -> None:
+        for scope in (mutant.module, mutant.function_name):
+            self._kills[scope][killer] += 1
+            self._passes[scope].update(passed_versions)
 
 
 def _hash(*parts: bytes) -> str:
