@@ -235,7 +235,7 @@ class Follower:
         """
         state = self.state
         if state.intact_id >= committed_id:
-            state.lower_commit_index(max(committed_id, state.leader_commit))
+            state.lower_commit_index(state.leader_commit)
 
     def _handle_invalid_frame(self, event: InvalidFrameReceived, out: list[Effect]) -> None:
         """Reject corrupt bytes and tell the sender, whose own copy on disk may be the cause."""

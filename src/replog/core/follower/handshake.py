@@ -368,7 +368,7 @@ class Handshake:
         this whole log during the repair, reconnect, so that it starts a resync.
         """
         state = self._state
-        if link != state.leader_link or heartbeat.epoch != state.epoch:
+        if heartbeat.epoch != state.epoch:
             return
         damage = state.repair.damage_past_leader_log(link, heartbeat.committed_id)
         # Let a fetch finish: the range may be empty batches with which the leader's log starts.

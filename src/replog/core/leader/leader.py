@@ -607,10 +607,7 @@ class Leader:
             self._noop_sort_key = self._noop_sort_key or self._batch_sort_key(head)
             if self._pending_membership is not None:
                 self._membership_sort_key = self._batch_sort_key(head)
-                retention = state.retention
-                retention.appended_log_start_id = max(
-                    retention.appended_log_start_id, self._pending_membership.first_id
-                )
+                state.retention.appended_log_start_id = self._pending_membership.first_id
         self._pending_membership = None
         is_sent = state.written_head == head and not state.is_sending_paused
         state.is_persisting = state.is_sending_paused = False
