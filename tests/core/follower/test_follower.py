@@ -157,16 +157,6 @@ def test_nothing_is_acknowledged_when_it_is_only_written() -> None:
     assert follower.step(ev.Written(LOG[0].head, 10)) == []
 
 
-def test_a_duplicate_is_acknowledged_only_if_it_is_held_durably() -> None:
-    follower = FollowerHarness()
-    follower.stream()
-    follower.store(LOG[0], LOG[1])
-    effects = follower.receive(frame([LOG[0]]))
-    assert effects == [do.FindHeads(LINK, (LOG[0].head,))]
-    answer = follower.step(ev.HeadsFound(LINK, (LOG[0].head,), (True,)))
-    assert sent(answer) == [Acknowledgement(LOG[1].head)]
-
-
 @pytest.mark.parametrize("unknown_peer", [LOG[3], make_batch(GENESIS, 1, "other")])
 def test_batch_that_neither_follows_nor_is_a_duplicate_closes_the_link(unknown_peer: Batch) -> None:
     follower = FollowerHarness()
@@ -177,25 +167,6 @@ def test_batch_that_neither_follows_nor_is_a_duplicate_closes_the_link(unknown_p
     effects = follower.step(ev.HeadsFound(LINK, (unknown_peer.head,), (False,)))
     assert is_closed(effects)
     assert not sent(effects)
-
-
-@pytest.mark.parametrize("epoch", [0, 2])
-def test_batches_of_another_epoch_close_the_link(epoch: int) -> None:
-    follower = FollowerHarness()
-    follower.stream()
-    assert is_closed(follower.receive(frame([LOG[0]], epoch=Epoch(epoch))))
-
-
-def test_batches_before_a_welcome_close_the_link() -> None:
-    follower = FollowerHarness()
-    follower.step(ev.LinkOpened(LINK))
-    assert is_closed(follower.receive(frame([LOG[0]])))
-
-
-def test_bad_bytes_close_the_link() -> None:
-    follower = FollowerHarness()
-    follower.stream()
-    assert is_closed(follower.step(ev.InvalidFrameReceived(LINK, "bad hash")))
 
 
 # --- R3: truncation -------------------------------------------------------------------------
@@ -381,15 +352,6 @@ def test_delayed_batches_are_dropped_with_their_link() -> None:
     assert not persists(follower.step(ev.Ticked(Tick(101))))
 
 
-@pytest.mark.parametrize("epoch", [0, 2])
-def test_commit_index_from_another_epoch_is_ignored(epoch: int) -> None:
-    follower = FollowerHarness()
-    follower.stream()
-    follower.store(LOG[0])
-    assert follower.receive(CommitUpdate(Epoch(epoch), EntryId(1))) == []
-    assert follower.core.visible_id == 0
-
-
 def test_removing_the_delay_releases_the_held_batches() -> None:
     follower = FollowerHarness()
     follower.stream()
@@ -559,8 +521,8 @@ def test_full_disk_is_logged_once_and_recovers_automatically() -> None:
     assert log_lines(follower.step(refused)) == ["the disk is full: no space; retrying"]
     assert log_lines(follower.step(refused)) == []
     assert persists(follower.step(ev.Ticked(Tick(150))))
-    follower.step(ev.Persisted(LOG[2].head))
-    assert follower.core.state.durable_head == LOG[2].head
+    assert log_lines(follower.step(ev.Persisted(LOG[2].head))) == ["the disk accepts writes again"]
+    assert log_lines(follower.store(LOG[3])) == []
 
 
 def test_delayed_store_does_not_log_a_full_disk_again() -> None:

@@ -37,6 +37,8 @@ from tests.core.harness.lone_follower import (
 )
 from tests.core.harness.stepped_world import Action, Read, serving_world, undialled_world
 
+CLOSED = ev.LinkClosed(LINK, "cut")
+
 # --- min_id -----------------------------------------------------------------------------------
 
 
@@ -118,7 +120,7 @@ def test_read_never_uses_a_read_index_requested_before_its_arrival() -> None:
 @pytest.mark.parametrize(
     "end",
     [
-        ev.LinkClosed(LINK, "cut"),
+        CLOSED,
         ev.Received(LINK, read_index(1, None)),
         ev.Ticked(Tick(600)),
         ev.StopRequested(),
@@ -525,3 +527,74 @@ def test_stopping_node_serves_new_reads_without_waiting() -> None:
         caught_up.step(ReadRequested(ONE, min_id=EntryId(1), max_lag=Tick(9)))
     )
     assert (answer.committed_id, answer.is_fresh_enough) == (1, True)
+
+
+@pytest.mark.parametrize("release", [ev.Received(LINK, commit_update(3)), CLOSED])
+def test_read_that_arrives_without_a_leader_waits_once_for_the_entries_of_the_next(release) -> None:
+    follower = FollowerHarness(3, commit_id=1)
+    assert read_responses(follower.step(ReadRequested(ONE, min_id=1)))
+    follower.step(ReadRequested(TWO, min_id=2))
+    follower.stream()
+    assert not read_responses(follower.receive(commit_update(2))), "entry 3 may be acknowledged"
+    follower.store(LOG[3])
+    assert read_responses(follower.step(release))
+
+
+def test_read_waits_for_the_entries_of_the_next_leader_after_losing_one() -> None:
+    follower = streaming_follower(3, committed=1)
+    follower.step(ReadRequested(ONE, min_id=2), CLOSED)
+    follower.stream()
+    assert not read_responses(follower.receive(commit_update(2)))
+
+
+def test_reads_with_a_visible_min_id_are_served_when_the_leader_is_lost() -> None:
+    follower = streaming_follower(2, committed=1)
+    follower.step(ReadRequested(ONE, min_id=9), ReadRequested(TWO, min_id=1))
+    assert [one.request for one in read_responses(follower.step(CLOSED))] == [TWO]
+
+
+@pytest.mark.parametrize(("timeout", "deadline"), [(None, 70), (60, 62), (99, 70)])
+def test_lagging_read_waits_for_at_most_max_lag_after_its_min_id(timeout, deadline) -> None:
+    follower = streaming_follower(2, committed=1)
+    follower.step(ev.Ticked(1), ev.Received(LINK, leader_heartbeat(1, at=1)))
+    reads = range(100)  # So many that the heap of deadlines is rebuilt.
+    follower.step(*(ReadRequested(one, min_id=2, max_lag=20, timeout=timeout) for one in reads))
+    follower.step(ev.Ticked(50), ev.Received(LINK, commit_update(2)))
+    assert not read_responses(follower.step(ev.Ticked(deadline - 1)))
+    assert len(read_responses(follower.step(ev.Ticked(deadline)))) == len(reads)
+
+
+def test_lag_ignores_a_repeated_read_index_and_an_older_heartbeat() -> None:
+    follower = streaming_follower(1, committed=1, now=10)
+    follower.step(ReadRequested(ONE, is_linearizable=True), ev.Ticked(20))
+    follower.receive(read_index(1, 1), read_index(1, 1), leader_heartbeat(1, at=5))
+    assert lag_of(follower) == 10
+
+
+def test_linearizable_read_fails_when_the_logs_are_compared_again() -> None:
+    follower = streaming_follower(1, committed=1)
+    follower.step(ReadRequested(ONE, is_linearizable=True))
+    assert [one.is_fresh_enough for one in read_responses(follower.receive(WELCOME))] == [False]
+
+
+def test_time_without_a_leader_does_not_count_as_time_in_its_handshake() -> None:
+    follower = FollowerHarness(1)
+    follower.step(ev.Ticked(600), ev.LinkOpened(LINK), ev.Received(LINK, WELCOME))
+    assert follower.core.has_leader
+
+
+def test_plain_read_requests_a_read_index_at_intervals_and_only_while_streaming() -> None:
+    follower = streaming_follower(2, committed=1)
+    follower.step(ReadRequested(ONE), ev.Ticked(READ_INDEX_REQUEST_DELAY))
+    assert not sent(follower.receive(read_index(1, None)))
+    follower.receive(WELCOME)
+    assert ReadIndexRequest not in map(type, sent(follower.step(ev.Ticked(30))))
+    assert sent(follower.receive(StreamStart(LOG[1].head))) == [ReadIndexRequest(1, 2)]
+
+
+def test_linearizable_read_keeps_waiting_for_its_min_id_under_the_next_leader() -> None:
+    follower = streaming_follower(2, committed=1)
+    follower.step(ReadRequested(ONE, min_id=2, is_linearizable=True))
+    assert not read_responses(follower.step(ev.Received(LINK, read_index(1, 1)), CLOSED))
+    follower.stream()
+    assert read_responses(follower.receive(commit_update(2)))

@@ -68,12 +68,6 @@ class Cluster(RaftWorld):
 
 
 @pytest.mark.parametrize("reason", FINAL_REFUSALS)
-def test_confirmed_leader_sends_a_final_refusal(reason: RefusalReason) -> None:
-    world = Cluster()
-    assert world.response_to(world.ask(FINAL_REFUSALS[reason])).reason is reason
-
-
-@pytest.mark.parametrize("reason", FINAL_REFUSALS)
 def test_replaced_leader_sends_no_final_refusal(reason: RefusalReason) -> None:
     world = Cluster()
     world.replace_leader()

@@ -307,7 +307,7 @@ def test_key_window_is_limited_to_its_size() -> None:
     ("key", "after_id", "expected"),
     [
         ("1", 0, RefusalReason.KEY_EXPIRED),
-        ("3", 0, stored(3, replayed=True)),
+        ("2", 0, stored(2, replayed=True)),
         ("new", 1, stored(4, replayed=False)),
     ],
 )

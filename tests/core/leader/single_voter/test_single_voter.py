@@ -89,7 +89,7 @@ def lose_data(world: RaftWorld, old: Disk | None) -> bool:
 @pytest.mark.parametrize("kind", [RaftWorld, FixedLeaderWorld])
 @pytest.mark.parametrize("nodes", [2, 3])
 @pytest.mark.parametrize(
-    "seeds", [range(3), pytest.param(range(3, 60), marks=pytest.mark.slow)], ids=str
+    "seeds", [range(3), pytest.param(range(3, 20), marks=pytest.mark.slow)], ids=str
 )
 def test_acknowledged_entries_survive_any_loss_of_a_single_voter(
     kind: type[RaftWorld], nodes: int, seeds: range

@@ -1,0 +1,216 @@
+"""How a leader greets a follower, and what it does with one whose log differs."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.core import effects as do
+from replog.core import events as ev
+from replog.core.leader.progress import LinkState
+from replog.core.leader.replication import Replicator
+from replog.core.messages import (
+    Damage,
+    Fetch,
+    FetchEnd,
+    Heartbeat,
+    LogReport,
+    Probe,
+    ProbeResponse,
+    Refusal,
+    RefusalKind,
+    StreamStart,
+    Truncate,
+    Welcome,
+)
+from replog.core.types import GENESIS
+from tests.core.harness.disk import chain, frame
+from tests.core.harness.lone_node import Effects, LoneNode, hello, single_voter
+
+# --- links ------------------------------------------------------------------------------------
+
+
+def test_welcome_lists_the_members_by_urls_that_tell_them_apart() -> None:
+    node = LoneNode().boot(url="balancer", peer_url="b", connects="")
+    node.connect("a", url="balancer")
+    [welcome] = node.elect().history.of(Welcome)
+    assert (welcome.url, welcome.peer_url, welcome.member_urls) == ("balancer", "b", tuple("bac"))
+    node.connect("c", url="clients")
+    assert [peer.url for peer in node.core.leader.replicas.peers] == ["a", "clients"]
+    node.deliver(ev.MemberChangeRequested(add_peer_url="d"))
+    assert node.connect("d").of(Welcome)[0].member_urls == tuple("bac")
+
+
+def test_welcome_without_a_membership_lists_the_configured_nodes() -> None:
+    node = LoneNode("", owner="b")
+    node.boot(url="balancer", peer_url="b", is_initial_leader=True, seed_urls=("a",), connects="")
+    [welcome] = node.connect("a", url="balancer").of(Welcome)
+    assert (welcome.url, welcome.member_urls) == ("b", ("b", "a"))
+
+
+def test_new_leader_closes_a_link_that_stays_silent_and_survives_its_late_messages() -> None:
+    node = LoneNode().boot(connects="a")
+    node.open_link("c")
+    node.lead()
+    for now in range(200, 601, 200):
+        effects = node.deliver(ev.Received("to a", Heartbeat(2)), ev.Ticked(now - 1))
+        node.reply("a", Heartbeat(2))
+    assert [close.link for close in effects.of(do.CloseLink)] == ["to c"]
+    assert node.reply("c", Heartbeat(2)) == []
+    assert node.reply("c", hello("c")).receivers(Welcome) == "c"
+
+
+def test_leader_closes_the_link_on_a_second_hello() -> None:
+    assert LoneNode().boot().lead().reply("a", hello("a")).of(do.CloseLink)
+
+
+def test_refusal_before_the_hello_is_shown_with_its_reason() -> None:
+    node = LoneNode().boot(connects="a").lead()
+    node.open_link("c")
+    node.reply("c", Refusal(RefusalKind.NOT_A_SECONDARY, "it is a master"))
+    assert node.core.leader.replicas.peers[1].last_error == "it is a master"
+
+
+def test_elected_leader_ignores_the_end_of_a_fetch_that_it_made_as_a_follower() -> None:
+    assert LoneNode().boot().lead().reply("a", FetchEnd(GENESIS, is_found=False)) == []
+
+
+# --- the search -------------------------------------------------------------------------------
+
+OTHER_LOG = chain(GENESIS, 1, *"vwxyz")
+MISSING = Damage(GENESIS, 2, "segment", 0, "the file is missing", 2)
+
+
+@pytest.mark.parametrize(
+    ("trimmed_id", "missing_range", "probe_id"), [(0, None, 0), (2, None, 2), (0, MISSING, 2)]
+)
+def test_search_probes_no_id_before_the_log_start(trimmed_id, missing_range, probe_id) -> None:
+    node = LoneNode(trimmed_id=trimmed_id).boot().lead()
+    node.deliver(ev.LogStartChanged(missing_range))
+    assert node.report("a", OTHER_LOG[0].head).of(Probe) == [Probe(probe_id)]
+
+
+def test_search_ignores_the_result_of_an_earlier_lookup() -> None:
+    node, head = LoneNode().boot().lead(), OTHER_LOG[2].head
+    stale = ev.HeadsFound("to a", (head,), (False,))
+    node.report("a", head)
+    assert node.deliver(stale) == []
+    node.reply("a", ProbeResponse(2, OTHER_LOG[1].head, head))
+    assert node.deliver(stale) == []
+
+
+def damaged(last_id: int | None, reason: str = "a bit flipped", acked_id: int = 0) -> tuple[Damage]:
+    return (Damage(GENESIS, last_id, "segment", 0, reason, acked_id),)
+
+
+UNREADABLE = "the file cannot be read"
+
+
+@pytest.mark.parametrize(
+    ("report", "is_discarded"),
+    [
+        (LogReport(GENESIS, 0, damaged(None, acked_id=2)), True),
+        (LogReport(GENESIS, 0, damaged(None, acked_id=3)), False),
+        (LogReport(GENESIS, 0, damaged(None, UNREADABLE)), False),
+        (LogReport(GENESIS, 0, damaged(1, UNREADABLE)), True),
+        (LogReport(GENESIS, 0, damaged(1), log_end=OTHER_LOG[2].head.position), False),
+        (LogReport(OTHER_LOG[0].head, 0, damaged(2)), False),
+    ],
+)
+def test_log_that_starts_with_damage_is_discarded_only_if_all_of_it_was_trimmed(
+    report, is_discarded
+) -> None:
+    node = LoneNode(trimmed_id=2).boot().lead()
+    assert node.reply("a", report).of(Truncate) == [Truncate(GENESIS, 3)] * is_discarded
+
+
+# --- the decision -----------------------------------------------------------------------------
+
+
+def resolve(
+    *,
+    shared: int,
+    committed: int = 0,
+    first_id: int = 0,
+    has_grown=False,
+    damage=(),
+    **state_fields,
+) -> tuple[LinkState, list]:
+    """Decide on a follower of five entries that shares `shared` of the leader's two."""
+    node = LoneNode("").boot()
+    state, out = node.core.state, []
+    state.retention.first_id = state.retention.appended_log_start_id = first_id
+    state.repair.missing_range = state_fields.pop("missing_range", None)
+    for name, value in ({"has_batch_in_epoch": True} | state_fields).items():
+        setattr(state, name, value)
+    replicas = Replicator(state, "a", has_failover=False)
+    replicas.handle_link_opened("to a", 0, out)
+    [peer] = replicas.peers
+    peer.report = LogReport(OTHER_LOG[-1].head, committed, damage)
+    peer.search_start_head = GENESIS if has_grown else state.durable_head
+    replicas._resolve_mismatch(peer, node.disk.heads()[shared], peer.report, out)
+    messages = [one.message for one in out if isinstance(one, do.Send)]
+    return peer.display_state, [one for one in messages if isinstance(one, Truncate | StreamStart)]
+
+
+RECOVERING = {"has_batch_in_epoch": False}
+MISSED_TRIM = {"first_id": 3, "committed": 3, "damage": damaged(2)}
+
+
+@pytest.mark.parametrize(
+    ("case", "state", "log_start_id"),
+    [
+        ({"shared": 1}, LinkState.TRUNCATING, 0),
+        ({"shared": 1, "has_grown": True}, LinkState.TRUNCATING, 0),
+        ({"shared": 1, "has_grown": True, **RECOVERING}, LinkState.PROBING, None),
+        ({"shared": 1, "is_persisting": True, **RECOVERING}, LinkState.AHEAD, None),
+        ({"shared": 0, "first_id": 4, **RECOVERING}, LinkState.AHEAD, None),
+        ({"shared": 0, "first_id": 3, **RECOVERING}, LinkState.TRUNCATING, 3),
+        ({"shared": 0, "first_id": 3, "committed": 3}, LinkState.DIVERGED, None),
+        ({"shared": 1, "first_id": 2}, LinkState.TRUNCATING, 0),
+        ({"shared": 0, **MISSED_TRIM}, LinkState.REPAIRING, None),
+        ({"shared": 1, **MISSED_TRIM}, LinkState.DIVERGED, None),
+        ({"shared": 0, **MISSED_TRIM, "damage": damaged(3)}, LinkState.DIVERGED, None),
+        ({"shared": 0, "missing_range": MISSING}, LinkState.DIVERGED, None),
+        ({"shared": 1, "missing_range": MISSING}, LinkState.TRUNCATING, 0),
+    ],
+)
+def test_follower_with_other_batches_is_adopted_truncated_or_refused(case, state, log_start_id):
+    found_state, messages = resolve(**case)
+    assert found_state is state
+    starts = [one.log_start_id for one in messages if isinstance(one, Truncate)]
+    assert starts == ([] if log_start_id is None else [log_start_id])
+
+
+def report_longer_log(node: LoneNode) -> Effects:
+    """Let `a` show that it has the leader's whole log and one more entry."""
+    own = node.disk.head
+    [extra] = chain(own, own.epoch, "three")
+    node.report("a", extra.head)
+    return node.reply("a", ProbeResponse(2, own, extra.head))
+
+
+def test_elected_leader_adopts_no_longer_log() -> None:
+    node = LoneNode().boot().elect()
+    assert report_longer_log(node).of(Truncate) == [Truncate(node.disk.head)]
+
+
+def test_trim_as_the_first_batch_makes_a_longer_log_be_compared_again() -> None:
+    node = single_voter("a", is_fixed=True)
+    node.core.leader.replicas.peers[0].donor_backoff_until = 1000  # A fetch from it has failed.
+    report_longer_log(node)
+    node.deliver(ev.Ticked(200))
+    assert node.deliver(ev.TrimRequested(1)).of(Probe)
+
+
+def test_response_to_a_repair_is_not_taken_for_that_of_an_adoption() -> None:
+    node = single_voter("a", is_fixed=True)
+    assert report_longer_log(node).of(Fetch)
+    assert node.find_damage(1, 1).of(Fetch)
+    node.reply("a", frame(node.disk.log[:1]))
+    assert node.core.single_voter.adoption.donor
+
+
+def test_new_damage_does_not_interrupt_a_comparison_of_logs() -> None:
+    node = single_voter(is_fixed=True)
+    node.report("a", OTHER_LOG[0].head)
+    assert not node.find_damage(2, 2).of(do.CloseLink)

@@ -1,0 +1,404 @@
+"""When one node grants a vote, campaigns, wins and steps down."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.core import effects as do
+from replog.core import events as ev
+from replog.core.consumers import ConsumerState, DeleteConsumer
+from replog.core.election_causes import ElectionCause
+from replog.core.messages import (
+    READ_ERROR_REASON,
+    CaughtUp,
+    Damage,
+    FetchEnd,
+    Heartbeat,
+    LeaderCheck,
+    LogReport,
+    Refusal,
+    RefusalKind,
+    StreamStart,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+    Welcome,
+)
+from replog.core.raft import RaftRole
+from replog.core.types import GENESIS, LogRecency
+from tests.core.harness.disk import damage_found, frame, make_batch
+from tests.core.harness.lone_node import (
+    AHEAD,
+    BEHIND,
+    LoneNode,
+    hello,
+    membership,
+    single_voter,
+    welcome,
+)
+
+# --- voting -----------------------------------------------------------------------------------
+
+
+def test_vote_is_granted_to_one_candidate_and_only_in_the_current_epoch() -> None:
+    node = LoneNode().boot()
+    assert [node.ask_for_vote("a", 3, BEHIND) for _ in range(2)] == [[False], [False]]
+    requests = (("c", 2), ("c", 3), ("c", 3), ("a", 3), ("c", 2))
+    votes = [node.ask_for_vote(name, epoch) for name, epoch in requests]
+    assert votes == [[False], [True], [True], [False], [False]]
+    assert [node.ask_for_vote(name, 4) for name in "ac"] == [[True], [False]]
+
+
+def test_node_that_never_stored_a_vote_may_vote_in_the_epoch_of_its_log() -> None:
+    assert LoneNode(owner=None).boot().ask_for_vote("c", 1) == [True]
+
+
+def test_only_the_vote_of_the_latest_epoch_is_sent_once_it_is_durable() -> None:
+    node = LoneNode().boot()
+    node.is_disk_hung = True
+    assert [node.ask_for_vote(*one) for one in (("a", 2), ("a", 2), ("c", 3))] == [[], [], []]
+    assert node.ask_for_vote("d", 4, is_pre_vote=True) == [False]
+    assert not node.finish_write().of(VoteResponse)
+    assert node.finish_write().receivers(VoteResponse) == "c"
+
+
+@pytest.mark.parametrize(
+    ("has_lost_tail", "recency", "accepts_loss", "is_granted"),
+    [
+        (True, LogRecency(2, 4, 1), False, False),
+        (True, LogRecency(2, 4, 1), True, True),
+        (True, LogRecency(2, 5, 1), False, True),
+        (False, LogRecency(2, 4, 1), False, True),
+    ],
+)
+def test_voter_that_lost_committed_entries_requires_them_or_an_accepted_loss(
+    has_lost_tail, recency, accepts_loss, is_granted
+) -> None:
+    node = LoneNode(committed=5, has_lost_tail=has_lost_tail).boot()
+    assert node.ask_for_vote("c", 3, recency, accepts_loss=accepts_loss) == [is_granted]
+
+
+@pytest.mark.parametrize(("voters", "is_granted"), [("abc", False), ("", True)])
+def test_member_that_missed_a_take_over_does_not_vote(voters, is_granted) -> None:
+    assert LoneNode(voters, epoch=1001).boot().ask_for_vote("c", 1002) == [is_granted]
+
+
+@pytest.mark.parametrize("has_lost_tail", [False, True])
+def test_voter_without_its_latest_membership_votes_only_if_a_leader_truncated_it(has_lost_tail):
+    node = LoneNode(has_lost_tail=has_lost_tail).boot()
+    node.deliver(*(ev.MembersChanged(membership("abc", number=number)) for number in (2, 1)))
+    assert node.ask_for_vote("c", 2) == [not has_lost_tail]
+
+
+@pytest.mark.parametrize(("silence", "is_granted"), [(159, False), (160, True)])
+def test_pre_vote_is_granted_only_once_the_leader_is_silent(silence, is_granted) -> None:
+    node = LoneNode().boot()
+    node.tick(10)
+    node.greet(welcome())
+    node.deliver(ev.Ticked(10 + silence))
+    assert node.ask_for_vote("c", 2, is_pre_vote=True) == [is_granted]
+
+
+def test_pre_vote_is_rejected_by_a_leader_and_for_an_epoch_that_has_begun() -> None:
+    assert LoneNode().boot().lead().ask_for_vote("c", 3, LogRecency(2, 9, 9), is_pre_vote=True) == [
+        False
+    ]
+    assert LoneNode().boot().ask_for_vote("c", 1, is_pre_vote=True) == [False]
+
+
+@pytest.mark.parametrize("voters", ["abc", ""])
+def test_voter_follows_the_winner_of_an_election_in_which_it_chose_another(voters) -> None:
+    node = LoneNode(voters).boot()
+    node.ask_for_vote("c", 2)
+    assert node.greet(welcome("a", 2)).of(LogReport)
+
+
+def test_voter_reports_to_its_candidate_only_once_the_epoch_is_durable() -> None:
+    node = LoneNode().boot()
+    node.is_disk_hung = True
+    assert not node.receive("c", VoteRequest(2, "c", AHEAD, False)).of(do.CloseLink)
+    assert not node.greet(welcome("c", 2)).of(LogReport)
+    assert node.resume_disk().of(LogReport)
+
+
+# --- lost tails -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("voters", "last_id", "is_lost"), [("abc", None, True), ("abc", 2, False), ("", None, False)]
+)
+def test_member_knows_that_a_damaged_tail_is_lost(voters, last_id, is_lost) -> None:
+    node = LoneNode(voters).boot()
+    assert (do.StoreTailLoss(is_resolved=False) in node.find_damage(2, last_id)) is is_lost
+    assert node.core.state.has_lost_tail is is_lost
+    assert not node.deliver(node.disk.damage_report()).of(do.StoreTailLoss)
+    node.disk.has_lost_tail = False  # A crash came before the write.
+    assert node.boot().core.state.has_lost_tail is is_lost
+
+
+@pytest.mark.parametrize(("name", "epoch"), [("a", 1), ("a", 0), ("c", 1)])
+@pytest.mark.parametrize("message", [CaughtUp, TimeoutNow, lambda epoch: LeaderCheck(epoch, 1)])
+def test_follower_obeys_only_its_leader_in_its_epoch(message, name, epoch) -> None:
+    node = LoneNode(has_lost_tail=True).boot().follow()
+    is_obeyed = (name, epoch) == ("a", 1)
+    assert bool(node.receive(name, message(epoch))) is is_obeyed
+    assert node.core.state.has_lost_tail is not (is_obeyed and message is CaughtUp)
+
+
+# --- campaigning ------------------------------------------------------------------------------
+
+
+def receive_batch_on_a_hung_disk(node: LoneNode) -> None:
+    node.is_disk_hung = True
+    node.receive("a", frame([make_batch(node.disk.head, 1, "three")]))
+
+
+def store_epoch_on_a_hung_disk(node: LoneNode) -> None:
+    node.is_disk_hung = True
+    node.ask_for_vote("c", 2, BEHIND)
+
+
+def store_repair_on_a_hung_disk(node: LoneNode) -> None:
+    batches = node.disk.log[:2]
+    node.find_damage(1, 1)
+    node.is_disk_hung = True
+    fetched = (frame(batches), FetchEnd(batches[-1].head, is_found=True))
+    assert node.receive("a", StreamStart(GENESIS), *fetched).of(do.Repair)
+    node.deliver(ev.DamageChanged((), node.disk.head))
+
+
+@pytest.mark.parametrize(
+    ("disk", "obstacle"),
+    [
+        ({}, receive_batch_on_a_hung_disk),
+        ({}, store_epoch_on_a_hung_disk),
+        ({}, store_repair_on_a_hung_disk),
+        ({}, lambda node: node.find_damage(1, 1)),
+        ({}, lambda node: node.deliver(ev.StopRequested())),
+        ({}, lambda node: node.deliver(ev.MembersChanged(membership("ac", "b")))),
+        ({"has_lost_tail": True, "membership_number": 2}, lambda node: None),
+        ({"has_lost_tail": True, "committed": 3}, lambda node: None),
+    ],
+)
+def test_only_an_idle_voter_with_an_intact_log_campaigns(disk, obstacle) -> None:
+    node = LoneNode(**disk).boot().follow()
+    obstacle(node)
+    node.deliver(ev.LinkClosed("from a", "gone"))
+    node.tick()
+    assert not node.deliver(ev.Ticked(300)).of(VoteRequest)
+
+
+@pytest.mark.parametrize(("reason", "count"), [("a bit flipped", 1), (READ_ERROR_REASON, 0)])
+def test_node_without_a_leader_truncates_a_corrupt_tail_once(reason, count) -> None:
+    node = LoneNode().boot()
+    node.is_disk_hung, head = True, node.disk.log[1].head
+    node.deliver(damage_found(Damage(head, None, "segment", 0, reason, 2)))
+    assert node.tick(45).of(do.TruncateLog) == [do.TruncateLog(head)] * count
+
+
+def test_candidate_asks_each_voter_once_it_has_said_hello() -> None:
+    node = LoneNode("abcd", "e").boot(connects="ade")
+    node.deliver(ev.LinkClosed("to d", "gone"))
+    node.open_link("c")
+    assert node.tick(20).receivers(VoteRequest) == "a"
+    assert node.vote("c") == [], "the sender of this vote is unknown"
+    assert node.reply("c", hello("c")).receivers(VoteRequest) == "c"
+
+
+def test_candidate_asks_for_votes_only_once_its_own_is_durable() -> None:
+    node = LoneNode().boot(connects="a")
+    node.is_disk_hung = True
+    assert not node.campaign().connect("c").of(VoteRequest)
+    assert node.resume_disk().receivers(VoteRequest) == "ac"
+
+
+@pytest.mark.parametrize(
+    ("voter", "fields"),
+    [("c", {"epoch": 1}), ("c", {"is_pre_vote": True}), ("c", {"is_granted": False}), ("d", {})],
+)
+def test_candidate_counts_only_the_real_votes_of_voters_in_its_epoch(voter, fields) -> None:
+    node = LoneNode("abc", "d").boot().campaign()
+    node.vote(voter, **fields)
+    assert node.core.role is RaftRole.CANDIDATE
+    node.vote("ac")
+    assert node.core.role is RaftRole.LEADER
+    assert "c" not in node.core.votes, "its vote came after the election"
+
+
+@pytest.mark.parametrize(("version", "role"), [(2, RaftRole.FOLLOWER), (0, RaftRole.LEADER)])
+def test_candidate_withdraws_on_damage_unless_the_report_is_outdated(version, role) -> None:
+    node = LoneNode().boot().campaign()
+    node.is_disk_hung = True
+    node.deliver(ev.DamageChanged((), node.disk.head, 1))
+    node.deliver(ev.DamageChanged((node.disk.corrupt(1, 1),), GENESIS, version))
+    node.vote("a")
+    assert node.core.role is role
+
+
+def test_pre_candidate_that_finds_damage_starts_no_election() -> None:
+    node = LoneNode().boot()
+    node.ticks_until(VoteRequest)
+    node.find_damage(1, 1)
+    assert not node.vote("ac").of(do.StoreEpoch)
+
+
+@pytest.mark.parametrize(("accepts_loss", "needed"), [(False, "acde"), (True, "ac")])
+def test_candidate_that_lost_its_tail_needs_every_vote_or_an_accepted_loss(accepts_loss, needed):
+    """A bare majority agrees on the voters: `a` and `c` still list a sixth one."""
+    node = LoneNode("abcde", has_lost_tail=True).boot(accepts_loss=accepts_loss).campaign()
+    for name in needed:
+        assert node.core.role is RaftRole.CANDIDATE
+        node.vote(name, voters=tuple("abcdef" if name in "ac" else "abcde"))
+    assert node.core.role is RaftRole.LEADER
+    assert not node.core.state.has_lost_tail
+    assert not node.disk.has_lost_tail
+
+
+def test_node_learns_of_its_removal_from_a_majority_of_the_votes() -> None:
+    node = LoneNode().boot()
+    node.ticks_until(VoteRequest)
+    for voters, is_removed in (("ac", True), ("", True), ("abc", False), ("", False)):
+        node.vote("ac", is_granted=False, voters=tuple(voters))
+        assert node.core.is_removed is is_removed
+
+
+# --- winning ----------------------------------------------------------------------------------
+
+
+def test_new_leader_greets_its_followers_and_starts_its_epoch_at_once() -> None:
+    effects = LoneNode().boot().campaign().vote("a")
+    assert effects.receivers(Welcome) == effects.receivers(LeaderCheck) == "ac"
+    assert {(one.epoch, one.has_failover) for one in effects.of(Welcome)} == {(2, True)}
+    assert effects.of(do.Persist) == [do.Persist(3, (), 2, 2)]
+    assert not effects.of(do.StoreTailLoss)
+
+
+@pytest.mark.parametrize("flag", ["takes_over", "accepts_loss", None])
+def test_forced_election_revokes_the_leases_of_earlier_epochs(flag) -> None:
+    node = LoneNode()
+    node.disk.log.append(make_batch(node.disk.head, 1, consumers={"m": ConsumerState(1, "1-1")}))
+    node.boot(**{flag: True} if flag else {})
+    if flag == "takes_over":
+        assert node.core.elections_won == {ElectionCause.TAKE_OVER: 1}
+    else:
+        node.elect()
+    assert node.core.leader.offsets.get("m").lease == ("" if flag else "1-1")
+
+
+def test_loss_is_accepted_for_one_election() -> None:
+    node = LoneNode(committed=5).boot(accepts_loss=True).lead()
+    node.append()
+    assert node.core.state.visible_id == 2, "the new entry 3 is not the committed one that was lost"
+    node.reply("a", VoteResponse(2, False, False, 3))
+    node.connect("ac")
+    assert not node.campaign().history.of(VoteRequest)[-1].accepts_loss
+
+
+# --- stepping down ----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "news",
+    [
+        ev.Received("from c", Heartbeat(3)),
+        ev.Received("from c", welcome("c", 3)),
+        ev.Received("from c", VoteRequest(3, "c", BEHIND, False)),
+        ev.Received("to c", hello("c", epoch=3, epoch_owner="b/0")),
+        ev.Received("to c", VoteResponse(2, False, False, 3)),
+        ev.Received("to c", Refusal(RefusalKind.STALE_EPOCH, "stale", 3, "c")),
+    ],
+)
+def test_leader_steps_down_for_a_higher_epoch_and_closes_its_links(news) -> None:
+    node = LoneNode("abcd").boot(connects="ac").lead()
+    effects = node.deliver(ev.LinkOpened("from c"), news)
+    assert (node.core.role, node.disk.epoch) == (RaftRole.FOLLOWER, 3)
+    assert [close.link for close in effects.of(do.CloseLink)] == ["to a", "to c"]
+    assert [remote.link for remote in node.core.remotes] == [None] * 3
+
+
+def test_candidate_yields_to_a_higher_epoch_or_the_winner_of_its_own() -> None:
+    outbid, beaten = LoneNode().boot().campaign(), LoneNode().boot().campaign()
+    outbid.vote("a", voter_epoch=3, is_granted=False)
+    beaten.greet(welcome("c", 2))
+    assert outbid.core.role is beaten.core.role is RaftRole.FOLLOWER
+    assert not outbid.connect("c").of(VoteRequest)
+
+
+@pytest.mark.parametrize(
+    ("is_fixed", "owner", "keeps_leading"),
+    [(False, "c", False), (False, None, False), (False, "b/0", True), (True, "c", True)],
+)
+def test_single_voter_yields_only_to_an_elected_leader(is_fixed, owner, keeps_leading) -> None:
+    node = single_voter(is_fixed=is_fixed)
+    node.connect("c", epoch=5, epoch_owner=owner)
+    assert (node.core.role is RaftRole.LEADER) is keeps_leading
+
+
+def test_single_voter_follows_a_leader_that_was_elected_in_its_epoch() -> None:
+    node = LoneNode("b", owner="b").boot()
+    assert node.core.role is RaftRole.LEADER
+    node.greet(welcome("c", node.core.epoch))
+    assert (node.core.role, node.core.leader) == (RaftRole.FOLLOWER, None)
+
+
+@pytest.mark.parametrize(
+    ("members", "keeps_leading"),
+    [(membership("abc", number=2), False), (membership("b", "a", number=2), True), (None, True)],
+)
+def test_single_voter_steps_down_when_it_fetches_other_voters(members, keeps_leading) -> None:
+    node = LoneNode("b", owner="b").boot()
+    node.deliver(ev.MembersChanged(members))
+    assert (node.core.role is RaftRole.LEADER) is keeps_leading
+
+
+def test_leader_steps_down_only_for_real_damage() -> None:
+    node = LoneNode().boot().lead()
+    node.deliver(ev.DamageChanged((), node.disk.head))
+    assert node.core.role is RaftRole.LEADER
+    node.find_damage(1, 1)
+    assert node.core.role is RaftRole.FOLLOWER
+
+
+def test_former_leader_reports_its_log_only_after_its_last_write() -> None:
+    node = LoneNode().boot().lead()
+    node.is_disk_hung = True
+    node.append()
+    node.deliver(ev.Ticked(300))
+    node.greet(welcome("c", 3))
+    node.jobs.rotate()  # The epoch is stored before the batch.
+    assert [report.head.last_id for report in node.resume_disk().of(LogReport)] == [3]
+
+
+def test_node_that_is_elected_again_starts_from_its_current_log() -> None:
+    node = LoneNode().boot().lead()
+    node.is_disk_hung = True
+    node.append()
+    node.receive("c", Heartbeat(3))
+    node.resume_disk()
+    node.connect("ac")
+    node.lead().append(2)
+    assert node.acknowledge("ac").of(do.MakeVisible) == [do.MakeVisible(4)]
+
+
+def test_single_voter_that_leads_again_has_no_write_in_flight() -> None:
+    node = LoneNode("b", owner="b").boot()
+    node.is_disk_hung = True
+    node.append()
+    node.receive("c", VoteRequest(3, "b/0", AHEAD._replace(epoch=2), False))
+    node.resume_disk()
+    assert node.ticks_until(do.StoreEpoch)
+    assert node.append(2).outcomes
+
+
+def test_single_voter_does_not_need_a_leader_to_resolve_its_lost_tail() -> None:
+    assert not LoneNode("b", owner="b", has_lost_tail=True).boot().core.state.has_lost_tail
+
+
+def test_follower_refuses_or_ignores_what_is_meant_for_a_leader() -> None:
+    node = LoneNode().boot().follow()
+    appends = ev.AppendsRequested((ev.AppendRequested(1, (b"x",)), ev.AppendRequested(2, (b"y",))))
+    effects = node.deliver(appends) + node.command(DeleteConsumer(), request=3)
+    effects += node.deliver(ev.MemberChangeRequested("d", "c"), ev.LeaderTransferRequested())
+    effects += node.reply("c", Refusal(RefusalKind.NOT_A_SECONDARY, "it is a master", 9))
+    assert [answer.request for answer in effects] == [1, 2, 3]
+    assert all(answer.outcome.detail.endswith("the master is a") for answer in effects)
