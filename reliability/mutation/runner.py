@@ -30,7 +30,7 @@ ENDLESS_LOOP_FACTOR, ENDLESS_LOOP_S_MIN = 20, 3
 TEST_OVERHEAD_S = 0.005
 """Roughly what a test costs in a new process on top of its recorded CPU time."""
 KILL_CHANCE_INITIAL, PRIOR_RUNS = 0.1, 2
-"""The chance of a kill that is assumed for an untried test, and how many runs that estimate is worth."""
+"""The assumed chance that an untried test kills, and how many runs that estimate is worth."""
 
 
 @dataclass(frozen=True, slots=True)
