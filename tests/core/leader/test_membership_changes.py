@@ -218,7 +218,7 @@ def test_first_membership_takes_over_the_commit_index_and_starts_the_leader_chec
     assert (node.core.single_voter, node.core.state.can_recover_from_followers) == (None, False)
 
 
-@pytest.mark.parametrize("obstacle", ["link closed", "reconnected", "unsent entries", "damage"])
+@pytest.mark.parametrize("obstacle", ["link closed", "reconnected", "silent", "unsent", "damage"])
 def test_first_membership_waits_until_every_node_has_been_sent_an_intact_log(obstacle) -> None:
     node = single_voter()
     node.report("ac")
@@ -227,7 +227,9 @@ def test_first_membership_waits_until_every_node_has_been_sent_an_intact_log(obs
             node.deliver(ev.LinkClosed("to c", "gone"))
         case "reconnected":
             node.connect("c")
-        case "unsent entries":
+        case "silent":
+            node.deliver(ev.Ticked(200))
+        case "unsent":
             node.are_reads_hung = True
             node.report("c", GENESIS)
         case "damage":
