@@ -30,7 +30,7 @@ END_MARKER = Probe(10**9)
 
 
 def control_messages():
-    """Return each kind of message except `Batches`, with all combinations of flags and of None."""
+    """Return each kind of message except `Batches`, with all combinations of optional values."""
     samples = {type(message): message for message in MESSAGES_OF_VERSION_1}
     messages = []
     for kind in get_args(Message):
@@ -50,7 +50,10 @@ def control_messages():
 def _choices(annotation, sample):
     if annotation is RefusalKind:
         return tuple(RefusalKind)
-    values = (False, True) if bool in (annotation, *get_args(annotation)) else (sample,)
+    if bool in (annotation, *get_args(annotation)):
+        values = (False, True)
+    else:
+        values = {"": ("", "text"), 0: (0, 1)}.get(sample, (sample,))
     return (*values, None) if type(None) in get_args(annotation) else values
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+from itertools import product
 from unittest.mock import ANY
 
 import pytest
@@ -11,6 +12,7 @@ from replog.core.effects import (
     PersistBatches,
     Repair,
     StoreEpoch,
+    StoreLogId,
     StoreMemberUrls,
     StoreTailLoss,
     TruncateLog,
@@ -32,7 +34,7 @@ from replog.core.membership import Members
 from replog.core.messages import Batches, Damage
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Position
 from replog.node.disk.directory import open_directory
-from replog.node.disk.disk_jobs import ProbeDisk
+from replog.node.disk.disk_jobs import DiskJobs, ProbeDisk
 from replog.node.disk.disk_worker import INLINE_WRITE_BYTES_MAX, DiskWorker
 from replog.node.monitoring.status import Role
 from replog.storage.repairer import Repairer
@@ -46,7 +48,8 @@ INLINE_WRITE_WINDOW_S = "replog.node.disk.disk_worker.INLINE_WRITE_WINDOW_S"
 
 @pytest.fixture(autouse=True)
 def _assume_fast_disk(monkeypatch):
-    """Treat the disk as fast, however busy the machine is."""
+    """Treat the disk as fast, however busy the machine is, and retry failed writes soon."""
+    monkeypatch.setattr("replog.node.disk.disk_worker.WRITE_RETRY_INTERVAL_S", 0.01)
     monkeypatch.setattr(FAST_FSYNC_MAX_S, float("inf"))
     monkeypatch.setattr(INLINE_WRITE_WINDOW_S, float("inf"))
 
@@ -79,7 +82,7 @@ class Bench:
 
     async def __aexit__(self, kind, error, traceback):
         if error is None:
-            assert await self.writer.drain_and_close(lambda: None, timeout_s=5.0)
+            assert await self.writer.drain_and_close(lambda: None, timeout_s=DEADLINE_S)
             assert not self.failures
 
     @property
@@ -297,11 +300,32 @@ async def test_truncation_waits_until_the_lost_tail_is_recorded(bench):
     assert bench.directory.state.is_loss_unsettled
 
 
-async def test_stop_abandons_a_truncation_that_waits_for_space(bench):
-    bench.disk.refuses = ("quarantine/",)
-    bench.writer.submit(TruncateLog(GENESIS))
-    await until(lambda: bench.disk.refused >= 1, "the write fails for lack of space")
+async def test_epoch_with_a_lost_tail_supersedes_an_update_that_awaits_its_retry(bench):
+    jobs = DiskJobs(bench.directory, wall_ms=int, random_bytes=bytes)
+    resolved = StoreTailLoss(is_resolved=True)
+    lost = StoreEpoch(5, bench.directory.state.node_id, has_lost_tail=True)
+    assert jobs.admit(resolved)
+    assert jobs.admit(lost)
+    jobs.run(lost)
+    jobs.run(resolved)
+    assert bench.directory.state.is_loss_unsettled
+
+
+@pytest.mark.parametrize(
+    ("job", "error"),
+    [
+        *product((StoreEpoch(5, "a/1"), StoreLogId("other")), (errno.ENOSPC, errno.EMFILE)),
+        (TruncateLog(GENESIS), errno.ENOSPC),
+    ],
+)
+async def test_later_jobs_never_pass_a_failed_write_that_they_depend_on(bench, job, error):
+    """A stop abandons the write, and must then abandon the later jobs too."""
+    bench.disk.refuses, bench.disk.refusal = ("node.json", "quarantine/"), error
+    bench.writer.submit(job)
+    bench.writer.submit(Persist(EntryId(4), (), Epoch(5), EntryId(3)))
+    await until(lambda: kinds(bench.events).count(DiskWriteDelayed) >= 2, "the job is retried")
     assert await bench.writer.drain_and_close(lambda: None, timeout_s=DEADLINE_S)
+    assert set(kinds(bench.events)) <= {DiskSpaceChanged, DiskWriteDelayed}
     assert bench.directory.log.head == bench.heads[2]
 
 
@@ -366,5 +390,5 @@ def test_writer_thread_exits_quietly_when_the_disk_resumes_after_shutdown(tmp_pa
 
     bench = asyncio.run(scenario())
     bench.disk.hangs_at = ""
-    bench.writer._thread.join(5.0)
+    bench.writer._thread.join(DEADLINE_S)
     assert not bench.writer._thread.is_alive()

@@ -2,6 +2,7 @@
 
 from dataclasses import fields, replace
 from itertools import product
+from math import inf
 from typing import get_args
 from unittest.mock import ANY
 
@@ -131,6 +132,28 @@ async def test_restart_loads_what_each_disk_effect_has_stored(drive, role, has_f
 
     assert node.performed | {Persist, effects.PersistBatches} >= set(get_args(DiskEffect))
     assert check.changed_fields == {field.name for field in fields(StoredState)} - {"node_id"}
+
+
+@pytest.mark.parametrize("messages", [(b'"one"',), (b'"one"', b'"two"')], ids=["thread", "inline"])
+async def test_batches_are_durable_with_all_their_fields(drive, monkeypatch, messages):
+    monkeypatch.setattr("replog.node.disk.disk_worker.FAST_FSYNC_MAX_S", inf)
+    monkeypatch.setattr("replog.node.disk.disk_worker.INLINE_WRITE_WINDOW_S", inf)
+    master, secondary, frames, after = await drive("master"), await drive(), [], GENESIS
+    await master.perform(effects.StoreLogId(LOG_ID))
+    for epoch in (1, 2):
+        first_id = after.last_id + 1
+        keys, topics, authors = ((first_id, "k1"),), {"t1": (first_id,)}, ((first_id, "a1"),)
+        persist = Persist(first_id, messages, epoch, 0, keys, None, topics, authors)
+        written, _ = await master.perform(persist)
+        assert all(text in written.payload for text in (*messages, b'"k1"', b'"t1"', b'"a1"'))
+        assert written.head.position == Position(epoch, after.last_id + len(messages))
+        assert written.size == len(written.payload)
+        frames.append(Batches(2, after, written.head, 0, written.payload))
+        after = written.head
+    stored = await secondary.perform(effects.StoreLogId(LOG_ID), effects.PersistBatches((*frames,)))
+    assert stored == [events.Persisted(after)]
+    for node in (master, secondary):
+        assert (await node.restart()).core.stored.head == after
 
 
 @pytest.mark.parametrize(

@@ -146,9 +146,8 @@ async def test_node_dials_a_peer_until_it_is_told_to_stop(drive):
         await node.events_through(events.LinkOpened(index + 1, index))
     node.executor.perform(effects.StopDialling(1))
     await node.events_through(events.LinkClosed(2, ANY))
-    await first.running.stop()
-    await node.events_through(events.DialFailed(0, ANY, is_refused=True))
-    assert await second.events_through(events.LinkClosed(1, ANY)) == [ANY, ANY]
+    await second.events_through(events.LinkClosed(1, ANY))
+    assert await first.perform() == [events.LinkOpened(1)]
 
 
 # --- reads of the log ---------------------------------------------------------------------

@@ -8,15 +8,19 @@ import pytest
 from msgspec.structs import replace
 
 from replog.core import events
-from replog.core.effects import CloseLink, PersistBatches, StoreLogId
+from replog.core.effects import CloseLink, Dial, PersistBatches, StoreLogId
 from replog.core.messages import Batches, Welcome
 from replog.core.types import GENESIS, Epoch
 from replog.node.links import LARGE_PAYLOAD_BYTES, VERIFY_SLICE_BYTES, BatchVerifier
-from replog.storage.format.batches import BadBatch
+from replog.storage.format.batches import BadBatch, encode_batch
+from replog.transport.connection import ConnectionLostError
+from replog.transport.dialer import dial
 from tests.node.driven_node import control_messages
 from tests.support.fake_master import TIME_MS, batch
+from tests.support.link_server import accept_links, close_server, port_of
 from tests.support.nodes import until
 from tests.support.single_segment import LOG, Append, make
+from tests.support.waiting import within_deadline
 
 HALF = "x" * (VERIFY_SLICE_BYTES // 2)
 
@@ -110,7 +114,11 @@ async def test_batches_reach_the_core_only_if_they_verify(node, text):
     peer, good = await welcomed(node), _frame(text)
     assert await peer.send(good) == [events.Received(peer.link, good)]
     corrupt = replace(good, payload=good.payload.replace(b'end"', b'End"'))
-    for bad in (corrupt, replace(good, head=GENESIS), batch(GENESIS, text, log_id="other")):
+    other_log = batch(GENESIS, text, log_id="other")
+    trailer = {"epoch": 1, "committed_id": 0, "time_ms": 2 * TIME_MS, "seal": False}
+    invalid = encode_batch(after=good.head, messages=(rb'"\q%b"' % text.encode(),), **trailer)
+    not_json = Batches(1, good.head, invalid.head, 0, invalid.payload)
+    for bad in (corrupt, replace(good, head=GENESIS), other_log, not_json):
         assert await peer.send(bad) == [events.InvalidFrameReceived(peer.link, ANY)]
 
 
@@ -171,3 +179,21 @@ async def test_only_new_bytes_of_an_incomplete_message_count_as_contact(node):
     assert await contact(201, b"{") == [], "reports are at least half a second apart"
     assert await contact(250, b"{") == [events.BytesReceived(peer.link, 2)]
     assert await contact(300) == []
+
+
+async def test_failed_dial_counts_as_refused_only_if_nothing_listens(node):
+    """A refusal shows that the master's process has ended, which starts an election at once."""
+    server = await accept_links(lambda *_: False)
+    node.executor.perform(Dial(0, f"http://127.0.0.1:{port_of(server)}"))
+    await node.events_through(events.DialFailed(0, ANY, is_refused=False))
+    await close_server(server)
+    await node.events_through(events.DialFailed(0, ANY, is_refused=True))
+
+
+async def test_stopping_node_closes_its_links_and_accepts_no_new_one(node):
+    peer = await node.connect()
+    await node.node._links.close_all()
+    assert await node.perform() == [events.LinkClosed(peer.link, "the node is stopping")]
+    with pytest.raises(ConnectionLostError, match="the node is stopping"):
+        await within_deadline((await dial(node.url)).receive())
+    assert events.LinkOpened(peer.link + 1) not in await node.perform()
