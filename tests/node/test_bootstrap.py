@@ -19,6 +19,7 @@ from replog.core.timeouts import derive_timeouts
 from replog.core.types import EntryId
 from replog.credentials.files import SHARED_TOKENS
 from replog.node.startup.bootstrap import initial_visible_id
+from replog.storage.node_state import store_node_state
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import append_durably, open_log
 
@@ -112,6 +113,18 @@ async def test_take_over_without_failover_lasts_until_the_master_has_recovered(d
     assert master.core.config.single_voter == SingleVoterOptions(is_fixed=True, was_follower=True)
     await master.perform(StoreTailLoss(is_resolved=True))
     assert (await master.restart()).core.config.single_voter == SingleVoterOptions()
+
+
+async def test_membership_enables_failover_even_if_a_crash_kept_it_from_node_json(drive):
+    node = await drive()
+    members = Members(1, (Member(node.node.node_id, node.url, node.url, has_vote=True),))
+    await node.perform(StoreLogId(LOG_ID))
+    state = node.node._directory.state
+    await node.perform(Persist(1, (), 1, 0, members=members))
+    store_node_state(node.disk, str(node.running.directory / "node.json"), state)
+    await node.perform()
+    master = await node.restart(role="master", take_over=True)
+    assert master.core.config.single_voter == SingleVoterOptions()
 
 
 @pytest.mark.parametrize("fault", [None, "lost tail", "damage"])

@@ -6,6 +6,7 @@ from itertools import product
 from unittest.mock import ANY
 
 import pytest
+from msgspec.structs import replace
 
 from replog.core.effects import (
     Persist,
@@ -33,7 +34,7 @@ from replog.core.events import (
 from replog.core.membership import Members
 from replog.core.messages import Batches, Damage
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Position
-from replog.node.disk.directory import open_directory
+from replog.node.disk.directory import lock_directory, open_directory
 from replog.node.disk.disk_jobs import DiskJobs, ProbeDisk
 from replog.node.disk.disk_worker import INLINE_WRITE_BYTES_MAX, DiskWorker
 from replog.node.monitoring.status import Role
@@ -69,6 +70,7 @@ class Bench:
             self.heads.append(log.sync())
         self.events = []
         self.failures = []
+        self.fsyncs_s = []
 
     async def __aenter__(self):
         self.writer = DiskWorker(
@@ -76,7 +78,7 @@ class Bench:
             post_events=lambda *events: self.events.extend(events),
             on_rejected=self.failures.append,
             on_failure=self.failures.append,
-            on_fsync=lambda seconds: None,
+            on_fsync=self.fsyncs_s.append,
         )
         return self
 
@@ -113,6 +115,7 @@ async def test_small_append_is_written_inline_when_the_queue_is_empty(bench):
         assert kinds(bench.events) == [Written]
         await until(lambda: kinds(bench.events) == [Written, Persisted], "the batch is synced")
     assert bench.directory.log.durable.last_id == 7
+    assert len(bench.fsyncs_s) == 2
 
 
 async def test_large_or_queued_append_is_written_by_the_thread(bench):
@@ -136,12 +139,16 @@ async def test_single_append_or_first_after_idle_is_written_by_the_thread(tmp_pa
             await until(lambda: kinds(bench.events) == [Written, Persisted], "the append is stored")
 
 
-async def test_batch_of_many_short_entries_is_written_by_the_thread(bench):
-    """The cost of a write depends on the number of entries as well as on their size."""
-    messages = (b'""',) * 10_000
-    bench.writer.submit(Persist(EntryId(4), messages, Epoch(1), EntryId(3)))
+@pytest.mark.parametrize(
+    "fields",
+    [{"messages": (b'""',) * 10_000}, {"consumers": {"mailer": None}}],
+    ids=["entries", "consumers"],
+)
+async def test_batch_with_many_entries_or_with_consumers_is_written_by_the_thread(bench, fields):
+    """The cost of a write does not depend only on the size of its entries."""
+    bench.writer.submit(replace(persist(4), **fields))
     assert bench.events == []
-    await until(lambda: kinds(bench.events) == [Written, Persisted], "the batches are stored")
+    await until(lambda: kinds(bench.events)[-2:] == [Written, Persisted], "the batch is stored")
 
 
 async def test_event_loop_writes_nothing_while_syncs_are_slow(bench, monkeypatch):
@@ -156,6 +163,43 @@ async def test_event_loop_writes_nothing_while_syncs_are_slow(bench, monkeypatch
     bench.events.clear()
     bench.writer.submit(persist(6))
     assert kinds(bench.events) == [Written]
+
+
+async def test_failed_sync_does_not_count_as_a_fast_one(bench):
+    bench.disk.fails_syncs = True
+    bench.writer.submit(persist(4))
+    await until(lambda: bench.failures, "the node stops")
+    assert (kinds(bench.events), bench.fsyncs_s) == ([Written, PersistFailed], [])
+    bench.failures.clear()
+
+
+async def test_disk_counts_as_busy_during_a_retry_but_not_before_it(bench, monkeypatch):
+    """Otherwise a full disk would be reported as hung, or a hung one as full."""
+    run, busy_in_job, busy_in_pause = DiskJobs.run, [], []
+
+    def run_and_record(jobs, job):
+        busy_in_job.append(bench.writer._busy_since is not None)
+        return run(jobs, job)
+
+    def pause(seconds):
+        busy_in_pause.append(bench.writer.busy_s)
+        bench.disk.refuses = ()
+
+    monkeypatch.setattr(DiskJobs, "run", run_and_record)
+    monkeypatch.setattr(bench.writer._is_stopping, "wait", pause)
+    bench.disk.refuses, bench.disk.refusal = ("node.json",), errno.EMFILE
+    bench.writer.submit(StoreEpoch(5, "a/1"))
+    bench.writer.submit(Persist(EntryId(4), (), Epoch(5), EntryId(3)))
+    await until(lambda: Persisted in kinds(bench.events), "both jobs are done")
+    assert (set(busy_in_job), busy_in_pause, bench.writer.busy_s) == ({True}, [0], 0)
+
+
+async def test_stop_delivers_the_last_events_before_it_ends_the_core(bench):
+    delivered = []
+    bench.writer.submit(persist(4))
+    await bench.writer.drain_and_close(lambda: delivered.extend(bench.events), timeout_s=DEADLINE_S)
+    assert kinds(delivered) == [Written, Persisted]
+    lock_directory(bench.disk, bench.directory.path).close()
 
 
 async def test_inline_write_on_a_full_disk_is_refused_and_rolled_back(bench):
@@ -184,6 +228,7 @@ async def test_inline_write_that_cannot_be_rolled_back_stops_the_node(bench):
     bench.writer.submit(persist(4))
     assert kinds(bench.events)[:1] == [PersistFailed]
     bench.failures.clear()
+    lock_directory(bench.disk, bench.directory.path).close()  # The next process can start.
 
 
 async def test_batches_that_do_not_continue_the_log_are_refused_and_reported(bench):

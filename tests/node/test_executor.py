@@ -2,9 +2,10 @@
 
 import asyncio
 import logging
+import threading
 from itertools import product
 from typing import get_args
-from unittest.mock import ANY
+from unittest.mock import ANY, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -13,17 +14,26 @@ from replog.core import effects, events
 from replog.core.consumers import ConsumerState, DeleteConsumer, Denied, DeniedReason
 from replog.core.effects import AnswerRead, Effect, LogEvent, LogLevel, LogMessage, Persist, Send
 from replog.core.errors import SyncFailedError
-from replog.core.messages import Batches, FetchEnd, Heartbeat, ProbeResponse
+from replog.core.messages import (
+    Acknowledgement,
+    Batches,
+    CommitUpdate,
+    FetchEnd,
+    Heartbeat,
+    ProbeResponse,
+    Welcome,
+)
 from replog.core.types import GENESIS
 from replog.node.disk.disk_jobs import DiskEffect
 from replog.node.executor import OPEN_REQUESTS_MAX
 from replog.node.monitoring.status import ReadPoint
 from replog.node.pending_requests import AppendCommand, NodeFailedError
+from replog.node.retention import now_ms
 from replog.transport.codec import Codec
-from replog.transport.connection import ConnectionLostError
+from replog.transport.connection import SINGLE_WRITE_BYTES_MAX, ConnectionLostError
 from tests.node.driven_node import control_messages
 from tests.support.nodes import until
-from tests.support.waiting import within_deadline
+from tests.support.waiting import DEADLINE_S, within_deadline
 
 TESTED_EFFECTS = set(get_args(DiskEffect))
 
@@ -75,11 +85,22 @@ async def requested(node, call):
 async def test_every_message_is_sent_once_and_in_order(node, peer, can_wait_for_batch):
     messages = [*control_messages(), node.frames[0]]
     await node.perform(*(Send(peer.link, message, can_wait_for_batch) for message in messages))
-    annotations = {"time_ms": ANY, "retention_policy": ANY}
+    now = pytest.approx(now_ms(), abs=1000 * DEADLINE_S)
+    annotations = {"time_ms": now, "retention_policy": ANY}
     assert await peer.received() == [
         replace(message, **annotations) if isinstance(message, Heartbeat) else message
         for message in messages
     ]
+
+
+async def test_batch_replaces_a_commit_update_and_its_latency_is_measured(node, peer):
+    frame, latencies = node.frames[1], node.node.timeline._current_replications
+    await peer.send(Welcome("log", "peer", 7, "http://peer", ()))
+    await node.perform(Send(peer.link, CommitUpdate(7, 1)), Send(peer.link, frame))
+    assert await peer.received() == [frame]
+    for head, measured in ((frame.after, []), (frame.head, ["http://peer"])):
+        await peer.send(Acknowledgement(head))
+        assert list(latencies) == measured
 
 
 @covers(effects.SendBatches)
@@ -116,6 +137,13 @@ async def test_link_is_closed_when_its_peer_has_too_many_open_requests(node, pee
     assert len(await peer.received()) == OPEN_REQUESTS_MAX
     for probe in (*probes, probes[0]):
         node.executor.perform(probe)
+    await node.events_through(events.LinkClosed(peer.link, ANY))
+
+
+async def test_link_is_closed_when_its_peer_asks_before_reading_a_large_response(node, peer):
+    large = replace(node.frames[0], payload=bytes(SINGLE_WRITE_BYTES_MAX))
+    node.executor.perform(Send(peer.link, large))
+    node.executor.perform(effects.AnswerProbe(peer.link, 1))
     await node.events_through(events.LinkClosed(peer.link, ANY))
 
 
@@ -207,6 +235,31 @@ async def test_scrubs_run_one_at_a_time_and_report_damage(node):
         assert [report.damage[0].first_id for report in await node.perform()] == damaged_ids
 
 
+async def test_keys_are_prefetched_in_steps_by_one_job_until_the_node_stops(node, monkeypatch):
+    keys = node.node._disk_log.keys
+    monkeypatch.setattr(keys, "prefetch", step := Mock(wraps=keys.prefetch))
+    node.executor.prefetch_keys(1, 3)
+    node.executor.prefetch_keys(1, 3)
+    for _ in range(5):
+        await node.perform()
+    assert step.call_count == 3, "each step reads one segment"
+    node.node.request_stop()
+    node.executor.prefetch_keys(1, 3)
+    await node.perform()
+    assert step.call_count == 3
+
+
+async def test_stop_cancels_queued_reads_without_an_error(node, caplog):
+    has_stopped = threading.Event()
+    node.node._threads.submit(has_stopped.wait, DEADLINE_S)
+    node.executor.perform(effects.LoadKeys(1, 3))
+    node.executor.scrub()
+    node.executor.prefetch_keys(1, 3)
+    await node.running.stop()
+    has_stopped.set()
+    assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
+
+
 # --- clients ------------------------------------------------------------------------------
 
 
@@ -280,3 +333,5 @@ async def test_messages_are_logged_but_a_stopping_node_logs_only_errors(node, ca
         *("DEBUG", "DEBUG", "DEBUG", "ERROR"),
     ]
     assert {(record.event, record.epoch) for record in records} == {("elected", 3)}
+    await node.perform(LogMessage(LogLevel.ERROR, "plain"))
+    assert not hasattr(caplog.records[-1], "event")

@@ -192,7 +192,7 @@ async def test_failed_dial_counts_as_refused_only_if_nothing_listens(node):
 
 async def test_stopping_node_closes_its_links_and_accepts_no_new_one(node):
     peer = await node.connect()
-    await node.node._links.close_all()
+    await within_deadline(node.node._links.close_all())
     assert await node.perform() == [events.LinkClosed(peer.link, "the node is stopping")]
     with pytest.raises(ConnectionLostError, match="the node is stopping"):
         await within_deadline((await dial(node.url)).receive())

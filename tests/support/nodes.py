@@ -53,7 +53,7 @@ class RunningNode:
         self._server = await accept_links(self.node.upgrade, self.settings.port)
 
     async def stop(self) -> None:
-        await self.node.stop()
+        await within_deadline(self.node.stop())
         if self._server is not None:
             server, self._server = self._server, None
             await close_server(server)

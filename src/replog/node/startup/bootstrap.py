@@ -123,13 +123,12 @@ def stored_state(directory: DataDirectory) -> StoredState:
 def initial_visible_id(log: Log) -> EntryId:
     """Return the highest id that a secondary serves before a master has verified its log.
 
-    The result is always the end of a batch. A disk that ignored an fsync can bring back a batch
-    that was later replaced. The stored commit id may then point into that batch without applying to
-    it.
+    The result is always the end of a batch, before any damage. A disk that ignored an fsync can
+    bring back a batch that was later replaced. The stored commit id may then point into that batch
+    without applying to it.
     """
-    committed_id = EntryId(min(log.known_committed, log.durable.last_id))
     try:
-        below, _ = lookup.batch_boundaries_around(log.segment_set, committed_id)
+        below, _ = lookup.batch_boundaries_around(log.segment_set, log.known_committed)
     except DamagedLogError:
         return NO_ENTRY
     return below.last_id
