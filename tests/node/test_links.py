@@ -137,18 +137,22 @@ async def test_frame_is_verified_against_the_previous_frame_of_its_link(node, te
     second = batch(first.head, text, log_id=LOG, **fault)
     refused = events.InvalidFrameReceived(peer.link, ANY)
     assert await peer.send(first, second) == [events.Received(peer.link, first), refused]
+    assert await peer.send(first) == [events.Received(peer.link, first)], "it may be sent again"
     assert await other.send(second) == [events.Received(other.link, second)]
 
 
-async def test_batches_are_dropped_if_their_link_closes_during_the_verification(node, monkeypatch):
+@pytest.mark.parametrize("fault", [{}, {"head": GENESIS}], ids=["valid", "invalid"])
+async def test_frame_is_dropped_if_its_link_closes_during_verification(node, monkeypatch, fault):
     peer, verify = await welcomed(node), BatchVerifier.verify
 
     async def verify_and_close(*arguments, **options):
-        await verify(*arguments, **options)
-        node.executor.perform(CloseLink(peer.link, "replaced"))
+        try:
+            await verify(*arguments, **options)
+        finally:
+            node.executor.perform(CloseLink(peer.link, "replaced"))
 
     monkeypatch.setattr(BatchVerifier, "verify", verify_and_close)
-    await peer.connection.send(peer.codec.encode(_frame(*[HALF] * 10)))
+    await peer.connection.send(peer.codec.encode(replace(_frame(*[HALF] * 10), **fault)))
     assert await node.events_through(events.LinkClosed(peer.link, "replaced")) == [ANY]
 
 
@@ -179,6 +183,10 @@ async def test_only_new_bytes_of_an_incomplete_message_count_as_contact(node):
     assert await contact(201, b"{") == [], "reports are at least half a second apart"
     assert await contact(250, b"{") == [events.BytesReceived(peer.link, 2)]
     assert await contact(300) == []
+    assert await contact(301, b"{") == []
+    link.close("replaced")
+    links.report_partial_messages(400)
+    assert node.core.events == []
 
 
 async def test_failed_dial_counts_as_refused_only_if_nothing_listens(node):
@@ -191,9 +199,12 @@ async def test_failed_dial_counts_as_refused_only_if_nothing_listens(node):
 
 
 async def test_stopping_node_closes_its_links_and_accepts_no_new_one(node):
-    peer = await node.connect()
-    await within_deadline(node.node._links.close_all())
-    assert await node.perform() == [events.LinkClosed(peer.link, "the node is stopping")]
+    closed, peer, links = await node.connect(), await node.connect(), node.node._links
+    closed.connection.abort()
+    await node.events_through(events.LinkClosed(closed.link, ANY))
+    await until(lambda: len(links._incoming_tasks) == len(links._verifiers) == 1, "one is freed")
+    await within_deadline(links.close_all())
+    assert node.core.events == [events.LinkClosed(peer.link, "the node is stopping")]
     with pytest.raises(ConnectionLostError, match="the node is stopping"):
         await within_deadline((await dial(node.url)).receive())
     assert events.LinkOpened(peer.link + 1) not in await node.perform()
