@@ -36,7 +36,6 @@ from replog.node.disk.directory import open_directory
 from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.lines import format_time
-from replog.storage.reading.search import scan
 from tests.mirror.nats_servers import LOGIN, STREAM, NatsServers
 from tests.support.cluster import Node
 
@@ -253,7 +252,7 @@ PATHS: dict[str, tuple[str, Callable[[Workload], int]]] = {
     "rare-topic": ("entry", lambda log: log.read("topic=rare")),
     "prefix": ("entry", lambda log: log.read("topic=order-*")),
     "with": ("entry", lambda log: log.read("with=time,by")),
-    "search": ("entry", lambda log: scan(log.segment_set, "contains=absent")),
+    "search": ("entry", lambda log: log.scan("contains=absent")),
     "entry": ("request", lambda log: log.get("/logs/{id}")),
     "page": ("request", lambda log: log.get("/logs?from={id}&limit=10")),
     "since": ("request", lambda log: log.get("/logs?since={time}&limit=10")),
