@@ -61,6 +61,7 @@ class Stream:
         required_number: If the follower has lost its tail, the batch that it must store before it
             counts again.
         required_id: The leader's last id when the follower reported its log.
+        is_intact: Whether that report listed no damage.
     """
 
     report_number: int
@@ -169,6 +170,7 @@ class LeadershipRules:
                 self._lease_numbers = {holder: one for holder, one in leases if one < number}
                 if self._membership_number == number:
                     self._use_members(self._previous_members, self._previous_number)
+                    self._count_copies()
             case MembersChanged(members):  # A single voter also adopts and repairs batches.
                 self._use_members(members, self._membership_number)
                 self._count_copies()
@@ -300,6 +302,7 @@ class LeadershipRules:
             self._check_change(old, new)
         self._previous_members, self._previous_number = self.members, self._membership_number
         self._use_members(new, len(self._heads))
+        self._count_copies()  # Fewer voters may need fewer copies.
         if len(old.voters) <= 1:
             self.started_at = self._quorum_heard_at = process.now
 
