@@ -180,13 +180,22 @@ class Checker:
             for trailer in find_trailers(file.durable, after_id=self.trimmed_id)
         }
 
-    def check_truncation(self, name: str, trailers_before: set[bytes]) -> None:
+    def has_commit_after(self, epoch: int) -> bool:
+        """Whether a later master has committed. It did not count a node that is still in `epoch`.
+
+        The replaced master of `epoch` may therefore truncate such a node's copies of those entries.
+        """
+        return self.committed_head is not None and self.committed_head.epoch > epoch
+
+    def check_truncation(self, name: str, trailers_before: set[bytes], *, epoch: int) -> None:
         """Check that the quarantine has every truncated batch, readable or not (R14)."""
         record = self.nodes[name]
         before = {end for last_id, end in record.view.ends.items() if last_id > self.trimmed_id}
         for batch in record.view.refresh():
             self._register(batch)
         truncated = before.difference(record.view.ends.values())
+        if self.has_commit_after(epoch) and not record.is_corrupt:
+            record.retained_id = min(record.retained_id, record.view.last_id)
         # A node may truncate committed entries that it cannot read, but it must keep their bytes.
         record.has_intact_bytes &= truncated.isdisjoint(self.committed_hashes.values())
         self.check_disk(name)

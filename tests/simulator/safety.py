@@ -85,7 +85,7 @@ class SafetyChecker(Checker):
             if batch is not None:
                 self._register(batch)
 
-    def check_truncation(self, name: str, trailers_before: set[bytes]) -> None:
+    def check_truncation(self, name: str, trailers_before: set[bytes], *, epoch: int) -> None:
         self.check_disk(name)
 
     def hash_at(self, head: bytes, last_id: int) -> bytes:

@@ -99,7 +99,8 @@ class PromiseRules:
                 self._promises.has_lost_tail = False
             case TruncateLog(to, is_trimmed=False, is_uncommitted=True):
                 rule = "committed entries are not quarantined as uncommitted"
-                self._require(not self._removes_committed_entries(to), rule, effect)
+                is_uncounted = process.checker.has_commit_after(process.epoch)
+                self._require(is_uncounted or not self._removes_committed_entries(to), rule, effect)
             case StoreCommitId(committed_id) if not is_leader:
                 rule = "a follower commits only what it has matched with the leader's log"
                 self._require(committed_id <= (process.match_id or 0), rule, effect)
