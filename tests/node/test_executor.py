@@ -144,7 +144,7 @@ async def test_link_is_closed_when_its_peer_asks_before_reading_a_large_response
     large = replace(node.frames[0], payload=bytes(SINGLE_WRITE_BYTES_MAX))
     node.executor.perform(Send(peer.link, large))
     node.executor.perform(effects.AnswerProbe(peer.link, 1))
-    await node.events_through(events.LinkClosed(peer.link, ANY))
+    assert node.node._links.get(peer.link) is None
 
 
 @covers(effects.CloseLink)
@@ -163,6 +163,7 @@ async def test_closed_link_sends_nothing_more(node, peer):
         await peer.receive()
     closed = events.LinkClosed(link, "why")
     assert (reported or await node.events_through(closed)) == [closed]
+    assert await node.perform(Send(link, Heartbeat(1))) == []
     assert node.node.fatal_reason == ""
 
 
