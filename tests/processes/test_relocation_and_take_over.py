@@ -165,6 +165,11 @@ def test_lost_nodes_rejoin_as_the_take_over_advises(cluster: JoinedCluster) -> N
     c.end(signal.SIGINT)
     c.start()  # The service starts it with its usual settings.
     cluster.wait_live("c")
+    wait_until(
+        lambda: cluster.run("doctor", "--url", c.url).stdout.count("keep it stopped") == 2,
+        "doctor warns against starting the lost nodes",
+        explain=lambda: cluster.run("doctor", "--url", c.url).stdout,
+    )
     for node in (a, b):
         node.data.rename(node.directory / "data.lost")
         node.start()
