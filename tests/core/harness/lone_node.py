@@ -19,6 +19,7 @@ from replog.core.messages import (
     LeaderCheck,
     LeaderCheckAck,
     LogReport,
+    ProbeResponse,
     StreamStart,
     VoteRequest,
     VoteResponse,
@@ -227,6 +228,13 @@ class LoneNode(Node):
 
     def report(self, names: str, head=None, **fields) -> Effects:
         return self.reply(names, LogReport(head or self.disk.head, 0, **fields))
+
+    def report_longer_log(self, name: str) -> Effects:
+        """Let a follower show that it has this node's whole log and one more entry."""
+        own = self.disk.head
+        longer = make_batch(own, own.epoch, "extra").head
+        self.report(name, longer)
+        return self.reply(name, ProbeResponse(own.last_id, own, longer))
 
     def acknowledge(self, names: str, **fields) -> Effects:
         return self.reply(names, Acknowledgement(self.disk.head, **fields))

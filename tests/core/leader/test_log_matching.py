@@ -24,7 +24,7 @@ from replog.core.messages import (
 )
 from replog.core.types import GENESIS
 from tests.core.harness.disk import chain, frame
-from tests.core.harness.lone_node import Effects, LoneNode, hello, single_voter
+from tests.core.harness.lone_node import LoneNode, hello, single_voter
 
 # --- links ------------------------------------------------------------------------------------
 
@@ -181,30 +181,22 @@ def test_follower_with_other_batches_is_adopted_truncated_or_refused(case, state
     assert starts == ([] if log_start_id is None else [log_start_id])
 
 
-def report_longer_log(node: LoneNode) -> Effects:
-    """Let `a` show that it has the leader's whole log and one more entry."""
-    own = node.disk.head
-    [extra] = chain(own, own.epoch, "three")
-    node.report("a", extra.head)
-    return node.reply("a", ProbeResponse(2, own, extra.head))
-
-
 def test_elected_leader_adopts_no_longer_log() -> None:
     node = LoneNode().boot().elect()
-    assert report_longer_log(node).of(Truncate) == [Truncate(node.disk.head)]
+    assert node.report_longer_log("a").of(Truncate) == [Truncate(node.disk.head)]
 
 
 def test_trim_as_the_first_batch_makes_a_longer_log_be_compared_again() -> None:
     node = single_voter("a", is_fixed=True)
     node.core.leader.replicas.peers[0].donor_backoff_until = 1000  # A fetch from it has failed.
-    report_longer_log(node)
+    node.report_longer_log("a")
     node.deliver(ev.Ticked(200))
     assert node.deliver(ev.TrimRequested(1)).of(Probe)
 
 
 def test_response_to_a_repair_is_not_taken_for_that_of_an_adoption() -> None:
     node = single_voter("a", is_fixed=True)
-    assert report_longer_log(node).of(Fetch)
+    assert node.report_longer_log("a").of(Fetch)
     assert node.find_damage(1, 1).of(Fetch)
     node.reply("a", frame(node.disk.log[:1]))
     assert node.core.single_voter.adoption.donor

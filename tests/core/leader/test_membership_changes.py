@@ -213,12 +213,14 @@ def test_first_membership_takes_over_the_commit_index_and_starts_the_leader_chec
     node.tick(10)
     node.report("ac")
     assert node.tick().memberships
+    assert (node.core.single_voter, node.core.state.can_recover_from_followers) == (None, False)
     node.append()
     assert node.read() == [do.AnswerRead(1, 2, has_leader=True, lag=0)]
-    assert (node.core.single_voter, node.core.state.can_recover_from_followers) == (None, False)
 
 
-@pytest.mark.parametrize("obstacle", ["link closed", "reconnected", "silent", "unsent", "damage"])
+@pytest.mark.parametrize(
+    "obstacle", ["link closed", "reconnected", "silent", "unsent", "ahead", "damage"]
+)
 def test_first_membership_waits_until_every_node_has_been_sent_an_intact_log(obstacle) -> None:
     node = single_voter()
     node.report("ac")
@@ -232,9 +234,13 @@ def test_first_membership_waits_until_every_node_has_been_sent_an_intact_log(obs
         case "unsent":
             node.are_reads_hung = True
             node.report("c", GENESIS)
+        case "ahead":
+            node.core.leader.replicas.peers[1].donor_backoff_until = 1000  # A fetch has failed.
+            node.report_longer_log("c")
         case "damage":
             node.find_damage(1, 1)
-    assert not node.tick().memberships
+    node.tick()
+    assert not node.history.memberships
 
 
 def test_founders_are_asked_to_dial_each_other_until_all_report_success() -> None:
