@@ -588,7 +588,6 @@ class SingleVoter:
         if epoch != self.claimed_epoch:
             return  # a higher epoch is being stored
         self._leader.epoch = self.replicas.epoch = epoch
-        self._epoch_owner = self.candidate_id
         out.append(LogMessage(LogLevel.INFO, f"this master started epoch {epoch}"))
         for peer in self.replicas.peers:
             if peer.is_awaiting_welcome:
