@@ -404,7 +404,7 @@ def test_sender_verifies_its_bytes_after_a_bad_bytes_refusal() -> None:
     effects = follower.receive(Refusal(RefusalKind.BAD_BYTES, "rot"))
     assert do.VerifySentBatches(LINK) in effects
     assert log_lines(effects) == ["the master refused this node: rot"]
-    assert log_lines(follower.receive(Refusal(RefusalKind.OTHER_LOG, "rot"))) == []
+    assert follower.receive(Refusal(RefusalKind.OTHER_LOG, "rot")) == []
 
 
 @pytest.mark.parametrize(

@@ -15,6 +15,7 @@ from replog.core.messages import (
     Heartbeat,
     Hello,
     LogReport,
+    ReadIndexResponse,
     Refusal,
     StreamStart,
     Truncate,
@@ -115,6 +116,37 @@ def test_only_damage_withdraws_committed_entries_at_the_start(is_damaged) -> Non
     if is_damaged:
         node.disk.corrupt(2, 2)
     assert node.boot().core.state.has_withdrawn_entries is is_damaged
+
+
+# --- heartbeats and late results --------------------------------------------------------------
+
+
+def test_follower_applies_the_log_start_of_its_leader_once_their_logs_match() -> None:
+    node = probing()
+    assert node.receive("c", Heartbeat(2, log_start_id=9, follower_tick=1, is_voter=True)) == []
+    assert not node.core.state.is_confirmed_voter
+    node.receive("c", StreamStart(node.disk.head))
+    assert node.receive("c", Heartbeat(1, log_start_id=3)) == []
+    effects = node.receive("c", *(Heartbeat(2, log_start_id=one, is_voter=True) for one in (3, 2)))
+    assert effects == [do.Trim(3), do.Trim(2)]
+    assert (node.core.state.retention.first_id, node.core.state.is_confirmed_voter) == (3, True)
+
+
+def test_only_a_confirmed_leader_of_the_current_epoch_makes_a_follower_fresh() -> None:
+    node = LoneNode().boot().follow()
+    node.read(is_linearizable=True)
+    node.receive("a", Heartbeat(1, committed_id=2), ReadIndexResponse(2, 1, 2))
+    assert node.core.follower.reads.lag is None
+
+
+def test_duplicate_is_acknowledged_only_if_it_is_durable_and_its_stream_continues() -> None:
+    def found(link: str, batch) -> ev.HeadsFound:
+        return ev.HeadsFound(link, (batch.head,), (True,))
+
+    assert probing().deliver(found("from c", LOG[0])) == []
+    node = LoneNode("", log=LOG[:2]).boot().follow()
+    assert node.deliver(found("from c", LOG[0])) == []
+    assert node.deliver(found("from a", LOG[2])).of(do.CloseLink)
 
 
 # --- truncation -------------------------------------------------------------------------------

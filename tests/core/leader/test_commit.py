@@ -195,6 +195,18 @@ def test_copy_does_not_count_if_its_report_says_that_it_is_missing_or_damaged(la
     assert not node.deliver(ev.AckWaitRequested(1, 2, "all")).outcomes
 
 
+def test_copy_that_the_leader_lacks_does_not_count() -> None:
+    node = LoneNode().boot().lead()
+    node.deliver(ev.LogStartChanged(Damage(GENESIS, 2, "segment", 0, "the file is missing", 2)))
+    assert not node.deliver(ev.AckWaitRequested(1, 2, "all")).outcomes
+
+
+def test_missing_segments_of_a_follower_that_does_not_count_are_not_subtracted() -> None:
+    node = LoneNode().boot().lead()
+    node.report("c", GENESIS, missing_through_id=2)
+    assert node.deliver(ev.AckWaitRequested(1, 2, 2)).outcomes
+
+
 def test_damage_after_the_match_index_does_not_raise_it() -> None:
     node = LoneNode().boot().lead()
     head = node.disk.head

@@ -8,15 +8,12 @@ from msgspec.structs import replace
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.effects import StoreLogId
-from replog.core.leader.single_voter.startup import SingleVoterOptions
 from replog.core.membership import Member, Members
 from replog.core.messages import Batches, Heartbeat, LeaderCheck, Welcome
 from replog.core.retention import Retention
 from replog.core.types import GENESIS
 from tests.core.harness.disk import make_batch
 from tests.core.harness.lone_node import LoneNode, hello, membership, single_voter
-
-EMPTY_DISK = {"log_id": None, "epoch": 0, "owner": None, "committed": 0}
 
 
 def remove(name: str) -> ev.MemberChangeRequested:
@@ -177,7 +174,7 @@ def test_take_over_without_a_membership_creates_one() -> None:
 
 @pytest.mark.parametrize("log_id", [None, "another log"])
 def test_first_leader_creates_a_log_once_a_majority_reports_that_it_has_none(log_id) -> None:
-    node = LoneNode("", log=[], **EMPTY_DISK)
+    node = LoneNode("", log=[], log_id=None, epoch=0, owner=None, committed=0)
     node.boot(is_initial_leader=True, seed_urls=("a", "c"), connects="")
     assert not node.tick(20).of(StoreLogId)
     assert node.core.bootstrap_wait_reason
@@ -188,13 +185,6 @@ def test_first_leader_creates_a_log_once_a_majority_reports_that_it_has_none(log
     assert node.history.receivers(Welcome) == ("a" if log_id is None else "")
     node.deliver(ev.LinkClosed("to a", "gone"))
     assert not node.core.bootstrap_wait_reason
-
-
-def test_fixed_leader_without_a_log_has_no_vote_and_awaits_no_majority() -> None:
-    node = LoneNode("", log=[], **EMPTY_DISK)
-    options = SingleVoterOptions(is_fixed=True)
-    node.boot(is_initial_leader=True, seed_urls=("a", "c"), single_voter=options, connects="")
-    assert node.core.voted_for == node.core.bootstrap_wait_reason == ""
 
 
 @pytest.mark.parametrize(
@@ -307,7 +297,8 @@ def test_new_leader_announces_only_the_log_start_that_it_has_applied(trimmed_id,
     trim = replace(membership("abc", number=2), first_id=3)
     node.disk.log.append(make_batch(node.disk.head, 1, members=trim))
     assert node.boot().elect().tick().of(Heartbeat)[0].log_start_id == log_start_id
-    assert (node.report("a") + node.tick()).of(do.Trim) == [do.Trim(3)]
+    assert len(node.report("a").of(Heartbeat)) == bool(log_start_id), "it comes before any batch"
+    assert node.tick().of(do.Trim) == [do.Trim(3)]
 
 
 def test_single_voter_applies_a_trim_that_it_has_fetched() -> None:

@@ -1,0 +1,149 @@
+"""Which epoch a fixed leader opens, and what it stores when it starts to serve."""
+
+from __future__ import annotations
+
+import pytest
+
+from replog.core import effects as do
+from replog.core import events as ev
+from replog.core.consumers import ConsumerState
+from replog.core.leader.single_voter.startup import SingleVoterOptions
+from replog.core.messages import Heartbeat
+from replog.core.types import Position
+from tests.core.harness.disk import make_batch
+from tests.core.harness.lone_node import LoneNode, single_voter
+
+FIXED = SingleVoterOptions(is_fixed=True)
+
+
+def fixed_leader(*, has_log: bool = True, options=FIXED, **settings) -> LoneNode:
+    """Return a leader that has not heard from its followers `a` and `c` yet."""
+    empty = {"log": [], "log_id": None, "epoch": 0, "owner": None, "committed": 0}
+    node = LoneNode("", **{"owner": "b"} if has_log else empty)
+    return node.boot(
+        is_initial_leader=True, seed_urls=("a", "c"), single_voter=options, connects="", **settings
+    )
+
+
+# --- creating the log -------------------------------------------------------------------------
+
+
+def test_leader_without_a_log_has_no_vote_and_awaits_no_majority() -> None:
+    core = fixed_leader(has_log=False).core
+    assert core.voted_for == core.bootstrap_wait_reason == ""
+
+
+@pytest.mark.parametrize(("requires_all", "wait"), [(False, 200), (True, None)])
+def test_log_is_created_once_the_wait_for_silent_followers_is_over(requires_all, wait) -> None:
+    options = SingleVoterOptions(is_fixed=True, bootstrap_requires_all=requires_all)
+    node = fixed_leader(has_log=False, options=options)
+    node.deliver(ev.DialFailed(0, "refused"))
+    assert node.ticks_until(do.StoreLogId, limit=210) == wait
+
+
+def test_new_log_starts_above_the_epoch_of_a_follower_without_a_log() -> None:
+    effects = fixed_leader(has_log=False).connect("ac", log_id=None, epoch=5, epoch_owner="c")
+    assert [stored.epoch for stored in effects.of(do.StoreEpoch)] == [6]
+
+
+def test_take_over_of_a_new_log_outbids_a_late_leader_by_a_whole_step() -> None:
+    node = fixed_leader(has_log=False, takes_over=True)
+    node.connect("a", log_id=None)
+    node.deliver(ev.Ticked(200))
+    assert node.connect("c", epoch=5, epoch_owner="c").of(do.StoreEpoch)[0].epoch == 1005
+
+
+# --- opening an epoch -------------------------------------------------------------------------
+
+
+def test_accepted_loss_applies_to_a_take_over_from_another_leader() -> None:
+    node = fixed_leader(takes_over=True, accepts_loss=True)
+    [stored] = node.connect("ac", epoch=5, epoch_owner="c").of(do.StoreEpoch)
+    assert stored.accepted_loss == Position(1005, 2)
+
+
+def test_accepted_loss_still_applies_if_an_earlier_run_turns_up_after_serving_began() -> None:
+    node = fixed_leader(accepts_loss=True)
+    node.deliver(ev.Ticked(200))
+    [stored] = node.connect("a", epoch=5, epoch_owner="b/0").of(do.StoreEpoch)
+    assert stored.accepted_loss == Position(6, 2)
+
+
+def test_new_epoch_needs_new_reports() -> None:
+    node = single_voter(is_fixed=True)
+    node.report("a")
+    node.connect("c", epoch=5, epoch_owner="b/0")
+    node.report("c")
+    assert not node.core.leader.is_serving
+
+
+def test_truncation_of_a_damaged_tail_allows_the_adoption_of_batches_again() -> None:
+    node = single_voter("", is_fixed=True)
+    node.append()
+    node.deliver(ev.LogTruncated(node.disk.log[0].head))
+    assert node.core.state.can_recover_from_followers
+
+
+def test_full_disk_is_forgotten_once_the_epoch_is_stored() -> None:
+    node = fixed_leader()
+    node.is_disk_hung = True
+    node.connect("ac")
+    node.deliver(ev.DiskWriteDelayed("no space"))
+    node.resume_disk()
+    assert node.core.leader.append_refusal() is None
+
+
+# --- serving ----------------------------------------------------------------------------------
+
+
+def test_highest_commit_index_that_a_follower_has_reported_counts() -> None:
+    node = fixed_leader()
+    node.connect("ac", committed_id=5)
+    node.report("ac")
+    assert not node.core.leader.is_serving
+
+
+def test_commit_index_past_a_damaged_log_is_no_sign_of_a_lost_tail() -> None:
+    node = fixed_leader()
+    node.find_damage(2, 2)
+    node.connect("ac", committed_id=5)
+    assert not node.disk.has_lost_tail
+
+
+def test_suspected_loss_is_resolved_once_the_competing_epoch_is_gone() -> None:
+    node = fixed_leader()
+    assert node.connect("a", epoch=5, epoch_owner="c").of(do.StoreTailLoss)
+    node.connect("ac", epoch=1, epoch_owner="b")
+    node.report("ac")
+    assert not node.disk.has_lost_tail
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"accepts_loss": True},
+        {"takes_over": True, "has_log": False},
+        {"options": SingleVoterOptions(is_fixed=True, was_follower=True)},
+    ],
+)
+def test_forced_start_stores_its_position_once(settings) -> None:
+    node = fixed_leader(**settings)
+    node.deliver(ev.Ticked(200), ev.TruncateRefused(), ev.Ticked(201))  # It pauses and resumes.
+    assert node.core.leader.is_serving
+    position = Position(node.core.epoch, node.disk.head.last_id)
+    assert node.history.of(do.StoreTailLoss) == [do.StoreTailLoss(True, position)]
+
+
+@pytest.mark.parametrize(
+    ("epoch", "accepted_loss", "lease"),
+    [(999, None, "1-1"), (1000, None, ""), (2, Position(2, 2), "")],
+)
+def test_leases_from_before_a_take_over_or_a_loss_are_revoked(epoch, accepted_loss, lease) -> None:
+    node = LoneNode("", owner="b", epoch=epoch)
+    node.disk.log.append(make_batch(node.disk.head, 1, consumers={"m": ConsumerState(1, "1-1")}))
+    node.boot(single_voter=SingleVoterOptions(is_fixed=True, accepted_loss=accepted_loss))
+    assert node.core.leader.offsets.get("m").lease == lease
+
+
+def test_heartbeats_say_nothing_about_votes_without_failover() -> None:
+    assert {one.is_voter for one in single_voter(is_fixed=True).tick().of(Heartbeat)} == {None}
