@@ -49,6 +49,22 @@ def test_vote_is_granted_to_one_candidate_and_only_in_the_current_epoch() -> Non
     assert [node.ask_for_vote(name, 4) for name in "ac"] == [[True], [False]]
 
 
+@pytest.mark.parametrize("is_pre_vote", [False, True])
+@pytest.mark.parametrize(
+    ("recency", "is_granted"),
+    [
+        ((2, 0, 0), True),
+        ((1, 3, 0), True),
+        ((1, 2, 1), True),
+        ((1, 2, 0), False),
+        ((0, 9, 9), False),
+    ],
+)
+def test_logs_are_compared_by_epoch_then_last_id_then_membership(recency, is_granted, is_pre_vote):
+    votes = LoneNode().boot().ask_for_vote("c", 3, LogRecency(*recency), is_pre_vote=is_pre_vote)
+    assert votes == [is_granted]
+
+
 def test_node_that_never_stored_a_vote_may_vote_in_the_epoch_of_its_log() -> None:
     assert LoneNode(owner=None).boot().ask_for_vote("c", 1) == [True]
 

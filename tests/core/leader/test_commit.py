@@ -197,8 +197,10 @@ def test_copy_does_not_count_if_its_report_says_that_it_is_missing_or_damaged(la
 
 def test_copy_that_the_leader_lacks_does_not_count() -> None:
     node = LoneNode().boot().lead()
-    node.deliver(ev.LogStartChanged(Damage(GENESIS, 2, "segment", 0, "the file is missing", 2)))
-    assert not node.deliver(ev.AckWaitRequested(1, 2, "all")).outcomes
+    node.append(concern="all")
+    node.deliver(ev.LogStartChanged(Damage(GENESIS, 3, "segment", 0, "the file is missing", 3)))
+    assert not node.acknowledge("ac").outcomes
+    assert node.deliver(ev.LogStartChanged(None)).outcomes
 
 
 def test_missing_segments_of_a_follower_that_does_not_count_are_not_subtracted() -> None:
