@@ -2,6 +2,7 @@
 
 Each mutant gets one line. It is "undecided" if its time ran out, and another run continues with
 the tests that it has not met. The exit status is 1 unless every mutant is killed or accepted.
+A mutant can make a real node wait forever, so set PYTEST_ADDOPTS=--timeout=40 for "node".
 """
 
 from __future__ import annotations
