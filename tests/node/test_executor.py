@@ -109,7 +109,9 @@ async def test_batches_are_sent_and_reported(node, is_in_memory):
     frame = node.frames[2]
     node = node if is_in_memory else await node.restart()
     peer = await node.connect()
-    [sent] = await node.perform(effects.SendBatches(peer.link, frame.after, 3, 1, 7, 1))
+    node.executor.perform(effects.SendBatches(peer.link, frame.after, 3, 1, 7, 1))
+    assert bool(node.core.events) == is_in_memory, "only a read from the disk needs a thread"
+    [sent] = await node.perform()
     assert await peer.received() == [frame]
     assert sent == events.BatchesSent(peer.link, frame.head, ANY, 1, frame.after)
     assert sent.size == len(Codec().encode(frame))

@@ -9,10 +9,12 @@ from msgspec.structs import replace
 
 from replog.core import events
 from replog.core.effects import CloseLink, Dial, PersistBatches, StoreLogId
-from replog.core.messages import Batches, Welcome
+from replog.core.messages import Batches, Heartbeat, Welcome
 from replog.core.types import GENESIS, Epoch
 from replog.node.links import LARGE_PAYLOAD_BYTES, VERIFY_SLICE_BYTES, BatchVerifier
+from replog.node.retention import now_ms
 from replog.storage.format.batches import BadBatch, encode_batch
+from replog.transport.codec import Codec
 from replog.transport.connection import ConnectionLostError
 from replog.transport.dialer import dial
 from tests.node.driven_node import control_messages
@@ -20,7 +22,7 @@ from tests.support.fake_master import TIME_MS, batch
 from tests.support.link_server import accept_links, close_server, port_of
 from tests.support.nodes import until
 from tests.support.single_segment import LOG, Append, make
-from tests.support.waiting import within_deadline
+from tests.support.waiting import DEADLINE_S, within_deadline
 
 HALF = "x" * (VERIFY_SLICE_BYTES // 2)
 
@@ -208,3 +210,26 @@ async def test_stopping_node_closes_its_links_and_accepts_no_new_one(node):
     with pytest.raises(ConnectionLostError, match="the node is stopping"):
         await within_deadline((await dial(node.url)).receive())
     assert events.LinkOpened(peer.link + 1) not in await node.perform()
+
+
+async def test_clock_skew_of_a_peer_is_observed_before_its_link_is_forgotten(node, monkeypatch):
+    peer, skews_ms = await node.connect(), []
+    link, hour_ms = node.node._links.get(peer.link), 3_600_000
+
+    def observe(core):
+        skews_ms.append((link.peer_clock_skew_ms, list(core.events)))
+
+    monkeypatch.setattr(node.node._retention, "observe", observe)
+    await peer.send(Heartbeat(1, time_ms=now_ms() + hour_ms))
+    peer.connection.abort()
+    await node.events_through(events.LinkClosed(peer.link, ANY))
+    assert skews_ms == [(pytest.approx(hour_ms, rel=0.1), [])]
+
+
+async def test_fixed_master_refuses_and_closes_a_link_that_another_node_opens(nodes, monkeypatch):
+    monkeypatch.setattr("replog.transport.dialer.CONNECT_TIMEOUT_S", DEADLINE_S)
+    await nodes.master()
+    connection = await dial(nodes.url("master"))
+    assert Codec().decode(await within_deadline(connection.receive())).kind == "not-a-secondary"
+    with pytest.raises(ConnectionLostError):
+        await within_deadline(connection.receive())

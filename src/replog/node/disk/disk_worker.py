@@ -149,9 +149,8 @@ class DiskWorker:
     def _write_inline(self, job: Persist) -> None:
         """Write on the event loop, and leave the rest of the job to the thread."""
         step = self._disk_jobs.run(job)
-        if step.next_job is None:
-            # The write was refused. Use the thread until a fast fsync shows a healthy disk.
-            self._inline_writes_until = 0.0
+        # The write may have failed, so use the thread until a fast fsync shows a healthy disk.
+        self._inline_writes_until = 0.0
         self._post_events(*step.events)
         if step.next_job is not None:
             self._enqueue(step.next_job)
