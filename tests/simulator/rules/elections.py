@@ -219,7 +219,12 @@ class ElectionRules:
                     return
             case VoteRequest(is_pre_vote=False, epoch=epoch):
                 is_uncast = epoch == process.epoch and not process.vote
-                is_withheld = is_uncast and self._deserves_vote(message)
+                # A node that has lost its tail also compares with a commit index that it has heard.
+                has_commits = (
+                    process.trusts_disks and message.recency.last_id >= process.checker.committed_id
+                )
+                may_object = process.has_lost_tail and not has_commits
+                is_withheld = is_uncast and self._deserves_vote(message) and not may_object
                 rule = "a node that has not voted yet votes for a log that is at least as recent"
                 self._require(not is_withheld, rule, message)
             case VoteResponse(voter_epoch=epoch) | Hello(epoch=epoch):
