@@ -341,6 +341,7 @@ HANDLERS: dict[str, Callable[[World, SimNode], None]] = {
     "swap two volumes": lambda world, node: world.membership.swap_volumes(),
     "wipe two": lambda world, node: world.faults.wipe(*world.random.sample(world.nodes, 2)),
     "lose all tails": lambda world, node: world.faults.lose_all_tails(),
+    "lose the marks": lambda world, node: world.faults.lose_marks_of_single_voter(),
     "corrupt any file": uncapped_faults.corrupt,
     "lose any tail": uncapped_faults.lose_tail,
     "ignore syncs": uncapped_faults.ignore_syncs,

@@ -127,6 +127,7 @@ SINGLE_VOTER_ACTIONS = {
     "lose tail": 6.0,
     "lose tail with a lagging secondary": 3.0,
     "corrupt disk": 3.0,
+    "lose the marks": 2.0,
 }
 """The weights that differ in histories that delay the bootstrap, and so keep a single voter."""
 

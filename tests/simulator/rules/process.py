@@ -17,6 +17,7 @@ from replog.core.effects import (
     StoreLogId,
     StoreMemberUrls,
     StoreTailLoss,
+    TruncateLog,
 )
 from replog.core.events import (
     DamageChanged,
@@ -31,6 +32,7 @@ from replog.core.events import (
     PersistRefused,
     Received,
     Ticked,
+    TruncateRefused,
 )
 from replog.core.membership import Members
 from replog.core.messages import (
@@ -84,7 +86,7 @@ class ObservedProcess:
         self.leader_link: LinkId | None = None
         self.match_id: EntryId | None = None
         self.leader_heard_at, self.pending_epoch_writes = self.now, 0
-        self.is_writing = False
+        self.is_writing = self.is_truncating = False
         self.dialled_links: set[LinkId] = set()
         self.welcomed_epochs: dict[LinkId, int] = {}
 
@@ -117,7 +119,10 @@ class ObservedProcess:
                 self.head, self.is_writing = head, False
             case PersistRefused():
                 self.is_writing = False
+            case TruncateRefused():
+                self.is_truncating = False
             case LogTruncated(head, version):
+                self.is_truncating = False
                 self.head, self.match_id = head, self.match_id and min(self.match_id, head.last_id)
                 self._observe_damage((), head, version)
             case DamageChanged(damage, head, version):
@@ -177,6 +182,8 @@ class ObservedProcess:
                 self.is_writing = True
             case PersistBatches() if not self.node.is_leading:
                 self.is_writing = True
+            case TruncateLog():
+                self.is_truncating = True
             case StoreEpoch(epoch, owner):
                 self.epoch, self.vote = epoch, owner
                 self.pending_epoch_writes += 1

@@ -164,7 +164,8 @@ class PromiseRules:
             self._require_durable(process.epoch)
             rule = "a node reports whether it has lost its tail"
             self._require(message.has_lost_tail == process.has_lost_tail, rule, message)
-            self._require(not process.is_writing, "a report waits for pending writes", message)
+            is_idle = not (process.is_writing or process.is_truncating)
+            self._require(is_idle, "a report waits for pending writes and truncations", message)
         if not process.trusts_disks:
             return
         process.checker.check_disk(process.node.name)
