@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 def calls(master, monkeypatch):
     """Count the calls that subscribers cause in the log and its index."""
     counts, log = Counter(), master.node.topic_index
-    for name in ("ids", "lines_for_range", "batch_topics"):
+    for name in ("ids", "lines", "batch_topics"):
 
         def counting(*args, name=name, original=getattr(log, name), **options):  # noqa: B008
             counts[name] += 1
@@ -44,7 +44,7 @@ def test_an_entry_costs_no_read_for_the_subscribers_of_other_topics(master, call
         for number in range(5):
             append(master, f"t{number}-")
             assert next_entry(streams[number])["id"] == number + 1
-    assert calls == {"batch_topics": 5, "lines_for_range": 5}
+    assert calls == {"batch_topics": 5, "lines": 5}
 
 
 @pytest.mark.parametrize("query", ["?topic=t", "?topic=t*", "?topic=*", "?with=time"])
@@ -53,7 +53,7 @@ def test_subscribers_of_the_same_selection_share_one_read(master, calls, query):
         streams = subscribe(stack, master, [query] * 20)
         append(master, "t")
         assert [next_entry(stream)["id"] for stream in streams] == [1] * 20
-    assert (calls["lines_for_range"], calls["ids"]) == (1, 0)
+    assert (calls["lines"], calls["ids"]) == (1, 0)
 
 
 def test_a_long_poll_does_not_ask_the_index_for_entries_of_other_topics(master, calls):
