@@ -9,7 +9,7 @@ from replog.core.errors import ConfigurationError
 from replog.node.disk.directory import open_directory
 from replog.node.startup import accept_loss
 from tests.support.nodes import until
-from tests.support.waiting import scaled
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.slow
 
@@ -87,7 +87,14 @@ async def assert_continues_after(cluster, last_id):
 def cluster(request, nodes, tmp_path, monkeypatch):
     small_segments = partial(open_directory, segment_bytes_max=10_000)
     monkeypatch.setattr("replog.node.node.open_directory", small_segments)
-    monkeypatch.setattr(accept_loss, "PEER_WAIT_S", scaled(0.5))
+    ask = accept_loss._ask_until_timeout
+
+    async def wait_only_for_a_running_node(url, *arguments):
+        is_running = url in map(nodes.url, nodes.running)
+        monkeypatch.setattr(accept_loss, "PEER_WAIT_S", DEADLINE_S if is_running else 0.05)
+        return await ask(url, *arguments)
+
+    monkeypatch.setattr(accept_loss, "_ask_until_timeout", wait_only_for_a_running_node)
     nodes.failover = request.param
     return Survivors(nodes, tmp_path)
 
