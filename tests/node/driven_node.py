@@ -150,7 +150,6 @@ class DrivenNode:
         self.performed, self.peers = set(), []
         self.checkpoint = disk.checkpoint
         self.core.on_event = self._take_checkpoint
-        self.node._driver._timer.cancel()
 
     async def perform(self, *effects):
         """Perform effects, wait for the threads, and return the events since the last call."""
