@@ -328,6 +328,7 @@ async def test_accepted_loss_is_persisted_when_a_newer_update_supersedes_it(benc
     bench.writer.submit(StoreTailLoss(is_resolved=False))
     bench.disk.refuses = ()
     await until(lambda: bench.directory.state.accepted == accepted, "the state is stored")
+    await until(lambda: bench.is_idle, "both updates are done")
     assert bench.directory.state.is_loss_unsettled, "the latest update wins"
 
 
