@@ -102,6 +102,18 @@ def test_new_leader_hides_no_entry_that_it_showed_as_a_follower() -> None:
     assert {one.committed_id for one in node.elect().history.of(do.MakeVisible)} == {2}
 
 
+def test_take_over_that_the_disk_refuses_commits_nothing_without_the_only_voter() -> None:
+    node = LoneNode("a", "bc")
+    node.is_disk_hung = True
+    node.boot(takes_over=True).finish_write()
+    node.refuse_write()
+    node.resume_disk()
+    assert node.ticks_until(do.Persist)
+    node.report("a")
+    assert not node.append(concern="majority").outcomes
+    assert node.acknowledge("a").of(do.MakeVisible) == [do.MakeVisible(3)]
+
+
 def test_take_over_that_the_disk_refuses_does_not_make_a_non_voter_count() -> None:
     node = LoneNode("acd", "b")
     node.is_disk_hung = True

@@ -369,7 +369,8 @@ class Leader:
         """Use `members` for commits and write concerns from now on."""
         self.members = members
         self.voters = frozenset((self.state.node_id,)) if members is None else members.voters
-        self.has_other_voters = len(self.voters) > 1
+        # This node is not among the voters if the disk refused the membership of its take-over.
+        self.has_other_voters = self.voters != {self.state.node_id}
         self.gate = None if self.has_other_voters else self._gate_when_alone
         self.replicas.apply_membership(members)
         self._count_nodes()
