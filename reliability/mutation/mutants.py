@@ -22,7 +22,7 @@ class Mutant:
     """A function in which `original` is replaced.
 
     Attributes:
-        name: The function and the change. Edits of other code do not affect it.
+        name: The function and the change. Equal changes in one function are numbered in order.
         function_name: The name within the module, such as `Raft.step`.
         is_condition: Only the truth value of `original` is used.
     """

@@ -269,6 +269,15 @@ def test_refused_no_op_is_written_again_and_delays_no_follower() -> None:
     assert node.ticks_until(do.Persist) == 100
 
 
+def test_take_over_writes_again_at_once_if_damage_made_the_disk_refuse_its_first_batch() -> None:
+    node = LoneNode()
+    node.is_disk_hung = True
+    node.boot(takes_over=True).find_damage(2, 2)
+    node.finish_write()
+    node.refuse_write(is_disk_full=False)
+    assert node.ticks_until(do.Persist) == 1
+
+
 def test_refused_consumer_change_goes_into_the_batch_that_tests_the_disk() -> None:
     node = LoneNode().boot().lead()
     node.is_disk_hung = True

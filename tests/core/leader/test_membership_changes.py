@@ -301,8 +301,13 @@ def test_new_leader_announces_only_the_log_start_that_it_has_applied(trimmed_id,
     assert node.tick().of(do.Trim) == [do.Trim(3)]
 
 
-def test_single_voter_applies_a_trim_that_it_has_fetched() -> None:
+@pytest.mark.parametrize("was_own_trim_refused", [False, True])
+def test_single_voter_applies_a_trim_that_it_has_fetched(was_own_trim_refused) -> None:
     node = LoneNode("b", owner="b").boot()
+    if was_own_trim_refused:
+        node.is_disk_hung = True
+        node.deliver(ev.TrimRequested(1))
+        node.refuse_write()
     node.deliver(ev.MembersChanged(replace(membership("b", number=2), first_id=2)))
     assert node.tick().of(do.Trim) == [do.Trim(2)]
 
