@@ -7,9 +7,9 @@ checks see what a process found on its disk, its events and its effects. They as
 its role, and whether it leads without an election.
 
     process      the state of a process, as its disk, events and effects show it
-    promises     a process stores what it promises, and still knows it after a restart
+    promises     what a process must store, keep across a restart, and not yet trim
     elections    votes, campaigns and the right to lead
-    leadership   commits, trims, membership changes, transfers and check quorum
+    leadership   commits, leases, membership changes, transfers and check quorum
     reads        the confirmations that linearizable reads, lag and final refusals need
 """
 

@@ -1,4 +1,4 @@
-"""Checks a leader's commits, trims, membership changes and transfers (Raft, 3.6, 3.10 and 4.1).
+"""Checks a leader's commits, membership changes and transfers (Raft, sections 3.6, 3.10, 4.1).
 
 PURE.
 
