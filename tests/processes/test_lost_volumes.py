@@ -130,7 +130,11 @@ def test_fixed_master_without_a_log_waits_for_all_secondaries(tmp_path, lost):
         assert (refusal.status_code, cluster.url(S2) in refusal.text) == (503, True)
         for path in ("/logs", "/readyz"):
             assert cluster.request(MASTER, "GET", path).status_code == 503
-        assert cluster.url(S2) in cluster.master.output().partition("is waiting for")[2]
+        wait_until(
+            lambda: cluster.url(S2) in cluster.master.output().partition("is waiting for")[2],
+            "the master logs which node it needs",
+            explain=cluster.explain,
+        )
         cluster.start(S2)
         wait_until(
             lambda: "replog restore" in invoke("doctor", "--url", cluster.url(MASTER)).stdout,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.node.disk.directory import open_directory
+from replog.node.node import open_directory  # The previous release has it in this module too.
 
 SEGMENT_BYTES = 64 * 1024
 
