@@ -48,6 +48,7 @@ def test_free_the_masters_disk(system, failover):
         steps.repeat(3)
 
 
+@pytest.mark.extended
 def test_trim_when_all_disks_are_full(system):
     with system:
         steps = system.procedure(PAGE, HEADING)

@@ -156,6 +156,7 @@ def test_rotate_the_token_of_the_nodes(tmp_path, failover):
         rotate_node_token(system)
 
 
+@pytest.mark.extended
 def test_replace_the_ca(tmp_path, failover):
     with System(tmp_path, failover=failover) as system:
         replace_ca(system)
