@@ -38,8 +38,11 @@ def test_master_with_a_slow_disk_hands_over_without_failing_an_append(tmp_path: 
         wait_until(has_new_master, "the master changes", explain=cluster.explain)
         new = cluster.current_master()
         assert elections_won(cluster, new, "disk-slow") == 1
-        for name in (old, new):
-            assert "disk was much slower" in cluster.node[name].output()
+        wait_until(
+            lambda: all("disk was much slower" in cluster.node[one].output() for one in (old, new)),
+            "both nodes log the cause",
+            explain=cluster.explain,
+        )
 
 
 @pytest.mark.slow

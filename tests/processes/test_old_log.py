@@ -50,7 +50,7 @@ def test_node_has_not_caught_up_until_it_has_rebuilt_its_topic_index(tmp_path):
         wait_until(lambda: responds(f"{cluster.node['b'].url}/readyz", tls=cluster.tls), "ready")
         wait_until(lambda: "topic index" in probe().text, "the probe names the index")
         assert probe().status_code == 503
-        assert "topic index" in cluster.node["b"].output()
+        wait_until(lambda: "topic index" in cluster.node["b"].output(), "b logs the rebuild")
 
         hold_file.unlink()
         wait_until(lambda: probe().is_success, "the node has caught up")
