@@ -12,7 +12,7 @@ from functools import partial
 
 from msgspec import structs
 
-from replog.core.effects import Stored
+from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.events import (
     DelayChanged,
     LeaderTransferRequested,
@@ -112,8 +112,11 @@ def _check_prompt_responses(world: World, nodes: list[SimNode]) -> None:
     )
     refused = clients.append(concern="majority", expect=0)
     require_soon(lambda: refused.outcome, "the refusal of a failed condition is delayed")
+    reason = refused.outcome.reason if isinstance(refused.outcome, Refused) else None
+    is_final = reason is RefusalReason.PRECONDITION_FAILED
+    _require(world, is_final, f"a failed condition receives {refused.outcome}")
     request = world.leases.acquire()
-    require_soon(lambda: world.leases.is_answered(request), "a consumer command is delayed")
+    require_soon(lambda: world.leases.is_decided(request), "a lease request is delayed")
 
 
 def _check_disturbed_minority(world: World, minority: list[SimNode]) -> None:

@@ -54,6 +54,7 @@ class Checker:
             before it.
         promises: What each data directory must remember, by node id.
         committed_head: The last batch that an elected master has committed, which may be empty.
+        inherited_ids: The last id that was committed before each elected master's first commit.
         trimmed_id: The last id that an operator has asked a master to trim.
         committed_first_id: The log start of the latest trim that a majority has stored.
         lost_oldest_id: The last id of the oldest segments that any disk has lost.
@@ -75,6 +76,7 @@ class Checker:
     epoch_winners: dict[int, str] = field(default_factory=dict)
     promises: dict[str, Promises] = field(default_factory=lambda: defaultdict(Promises))
     committed_head: Head | None = None
+    inherited_ids: dict[int, int] = field(default_factory=dict)
     trimmed_id: int = 0
     committed_first_id: int = 0
     lost_oldest_id: int = 0
@@ -180,12 +182,14 @@ class Checker:
             for trailer in find_trailers(file.durable, after_id=self.trimmed_id)
         }
 
-    def has_commit_after(self, epoch: int) -> bool:
-        """Whether a later master has committed. It did not count a node that is still in `epoch`.
+    def committed_id_in(self, epoch: int) -> int:
+        """Return the last id that the masters up to `epoch` have committed.
 
-        The replaced master of `epoch` may therefore truncate such a node's copies of those entries.
+        A later master did not count a node that is still in `epoch`. The replaced master of `epoch`
+        may therefore truncate such a node's copies of the entries that were committed later.
         """
-        return self.committed_head is not None and self.committed_head.epoch > epoch
+        later = (last_id for one, last_id in self.inherited_ids.items() if one > epoch)
+        return min(later, default=self.committed_id)
 
     def check_truncation(self, name: str, trailers_before: set[bytes], *, epoch: int) -> None:
         """Check that the quarantine has every truncated batch, readable or not (R14)."""
@@ -194,7 +198,7 @@ class Checker:
         for batch in record.view.refresh():
             self._register(batch)
         truncated = before.difference(record.view.ends.values())
-        if self.has_commit_after(epoch) and not record.is_corrupt:
+        if record.view.last_id >= self.committed_id_in(epoch) and not record.is_corrupt:
             record.retained_id = min(record.retained_id, record.view.last_id)
         # A node may truncate committed entries that it cannot read, but it must keep their bytes.
         record.has_intact_bytes &= truncated.isdisjoint(self.committed_hashes.values())

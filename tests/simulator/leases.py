@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from replog.core.consumers import AcquireLease, ConsumerState
+from replog.core.consumers import AcquireLease, ConsumerState, Denied
 from replog.core.effects import AnswerConsumer
 from replog.core.events import ConsumerRequested
 from replog.core.types import EntryId
@@ -36,6 +36,7 @@ class Leases:
         self.revoked_before = 0
         self._requests: dict[int, tuple[str, frozenset[str]]] = {}
         """The consumer of each request, and the holders that were known when it was sent."""
+        self._decided_requests: set[int] = set()
         self._granted: dict[str, set[str]] = {}
         self._replaced: set[str] = set()
         """The holders whose lease was granted before a later one was requested and granted."""
@@ -50,8 +51,9 @@ class Leases:
         world.deliver_soon(node, lambda: node.deliver(event))
         return request
 
-    def is_answered(self, request: int) -> bool:
-        return request not in self._requests
+    def is_decided(self, request: int) -> bool:
+        """Whether a master has granted or denied the request, rather than asked for a retry."""
+        return request in self._decided_requests
 
     def excuse_granted(self) -> None:
         """Allow the loss of the leases so far, because an operator has accepted a loss."""
@@ -59,6 +61,8 @@ class Leases:
 
     def answered(self, answer: AnswerConsumer) -> None:
         consumer, earlier = self._requests.pop(answer.request)
+        if isinstance(answer.outcome, ConsumerState | Denied):
+            self._decided_requests.add(answer.request)
         if isinstance(answer.outcome, ConsumerState):
             self._world.count("lease granted")
             self._granted.setdefault(consumer, set()).add(answer.outcome.holder)

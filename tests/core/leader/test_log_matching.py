@@ -131,6 +131,7 @@ def resolve(
     shared: int,
     committed: int = 0,
     first_id: int = 0,
+    uncommitted_first_id: int = 0,
     has_grown=False,
     damage=(),
     **state_fields,
@@ -138,7 +139,8 @@ def resolve(
     """Decide on a follower of five entries that shares `shared` of the leader's two."""
     node = LoneNode("").boot()
     state, out = node.core.state, []
-    state.retention.first_id = state.retention.appended_log_start_id = first_id
+    state.retention.first_id = first_id
+    state.retention.appended_log_start_id = uncommitted_first_id or first_id
     state.repair.missing_range = state_fields.pop("missing_range", None)
     for name, value in ({"has_batch_in_epoch": True} | state_fields).items():
         setattr(state, name, value)
@@ -166,6 +168,7 @@ MISSED_TRIM = {"first_id": 3, "committed": 3, "damage": damaged(2)}
         ({"shared": 0, "first_id": 4, **RECOVERING}, LinkState.AHEAD, None),
         ({"shared": 0, "first_id": 3, **RECOVERING}, LinkState.TRUNCATING, 3),
         ({"shared": 0, "first_id": 3, "committed": 3}, LinkState.DIVERGED, None),
+        ({"shared": 0, "uncommitted_first_id": 3, "committed": 2}, LinkState.TRUNCATING, 3),
         ({"shared": 1, "first_id": 2}, LinkState.TRUNCATING, 0),
         ({"shared": 0, **MISSED_TRIM}, LinkState.REPAIRING, None),
         ({"shared": 1, **MISSED_TRIM}, LinkState.DIVERGED, None),

@@ -137,12 +137,17 @@ class LeadershipRules:
         number = self.majority_value(stored, own=self._own_number)
         if number > self.committed_number:
             self.committed_number, head = number, self._heads[number]
-            latest = self._checker.committed_head
-            if not self.is_alone and (latest is None or latest.epoch <= head.epoch):
-                self._checker.committed_head = head
+            if not self.is_alone:
+                self._record_commit(head)
         if self.members and self._is_membership_committed:
             self._committed_voters, checker = self.voters, self._checker
             checker.committed_first_id = max(checker.committed_first_id, self.members.first_id)
+
+    def _record_commit(self, head: Head) -> None:
+        checker = self._checker
+        checker.inherited_ids.setdefault(head.epoch, checker.committed_id)
+        if checker.committed_head is None or checker.committed_head.epoch <= head.epoch:
+            checker.committed_head = head
 
     def observe(self, event: Event | None) -> None:
         process = self._process

@@ -13,6 +13,7 @@ from replog.core.effects import (
     Persist,
     PersistBatches,
     Send,
+    StoreCommitId,
     StoreEpoch,
     StoreLogId,
     StoreMemberUrls,
@@ -60,7 +61,7 @@ class ObservedProcess:
 
     Attributes:
         epoch, vote: The latest ones that it has asked its disk to store.
-        known_commit_id: The commit index on its disk, until a leader may have lowered it.
+        known_commit_id: The highest commit index that it has stored, unless a loss has lowered it.
         peers: The node at the other end of each open link that this process dialled.
         leader_link: The link whose `Welcome` it accepted last, while that link is open.
         match_id: The last id that it has matched with the leader's log on that link, if any.
@@ -106,6 +107,8 @@ class ObservedProcess:
             raise_violation("Raft", f"{self.node_id} broke the rule that {rule}: {details}")
 
     def observe(self, event: Event | None) -> None:
+        if self.node.is_leading:
+            self._lower_commit_id(self.head.last_id)
         match event:
             case Ticked(now):
                 self.now = now
@@ -134,15 +137,24 @@ class ObservedProcess:
             case LinkClosed(link):
                 self._forget(link)
 
+    def _lower_commit_id(self, last_id: EntryId) -> None:
+        """Allow the commit index to fall to the end of a leader's log, which may have a loss."""
+        self.known_commit_id = min(self.known_commit_id, last_id)
+
     def _observe_message(self, link: LinkId, message: Message) -> None:
+        is_confirmation = type(message) is Heartbeat and message.follower_tick
+        if is_confirmation and link == self.leader_link and self.match_id is not None:
+            self._lower_commit_id(message.committed_id)
         match message:
             case Heartbeat(step_down_cause="") | LeaderCheck() | Batches() | CommitUpdate():
                 if link == self.leader_link:
                     self.leader_heard_at = self.now
             case Hello() if link in self.dialled_links:
                 self.peers[link] = message.node_id
-            case Welcome() if message.epoch >= self.epoch:
-                self.welcomed_epochs[link], self.known_commit_id = message.epoch, 0
+            case Welcome(accepted_loss=loss) if message.epoch >= self.epoch:
+                self.welcomed_epochs[link] = message.epoch
+                if loss is not None and self.epoch < loss.epoch:
+                    self._lower_commit_id(loss.last_id)
                 if link == self.leader_link:
                     self.match_id = None
             case StreamStart(after) if link == self.leader_link:
@@ -187,6 +199,8 @@ class ObservedProcess:
             case StoreEpoch(epoch, owner):
                 self.epoch, self.vote = epoch, owner
                 self.pending_epoch_writes += 1
+            case StoreCommitId(committed_id):
+                self.known_commit_id = max(self.known_commit_id, committed_id)
             case StoreLogId(log_id):
                 self.log_id = log_id
             case StoreMemberUrls(urls):

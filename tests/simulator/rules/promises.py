@@ -70,7 +70,7 @@ class PromiseRules:
                 self._require(self._stored_state["is_loss_unsettled"], rule, head)
                 self._promises.has_lost_tail = True
             case LogTruncated() if not self._process.has_lost_tail:
-                self._promises.membership_number = 0  # An uncommitted membership may be gone.
+                self._promises.membership_number = self._process.membership_number
 
     def check(self, effect: Effect, event: Event | None, *, is_leader: bool) -> None:
         process = self._process
@@ -97,10 +97,8 @@ class PromiseRules:
                 rule = "a lost tail is recorded until the node has caught up or is elected"
                 self._require(has_caught_up or is_leader, rule, event)
                 self._promises.has_lost_tail = False
-            case TruncateLog(to, is_trimmed=False, is_uncommitted=True):
-                rule = "committed entries are not quarantined as uncommitted"
-                is_uncounted = process.checker.has_commit_after(process.epoch)
-                self._require(is_uncounted or not self._removes_committed_entries(to), rule, effect)
+            case TruncateLog():
+                self._check_truncation(effect)
             case StoreCommitId(committed_id) if not is_leader:
                 rule = "a follower commits only what it has matched with the leader's log"
                 self._require(committed_id <= (process.match_id or 0), rule, effect)
@@ -111,13 +109,28 @@ class PromiseRules:
                 rule = "a trim waits for its commit"
                 self._require(is_committed or not process.trusts_disks, rule, effect)
 
+    def _check_truncation(self, effect: TruncateLog) -> None:
+        process = self._process
+        if effect.is_trimmed:
+            is_trimmed = process.head.last_id <= process.checker.trimmed_id
+            rule = "only trimmed entries are deleted without a copy in the quarantine"
+            self._require(is_trimmed or not process.trusts_disks, rule, process.head)
+        elif effect.is_uncommitted:
+            rule = "committed entries are not quarantined as uncommitted"
+            self._require(not self._removes_committed_entries(effect.to), rule, effect)
+        if not process.has_lost_tail:
+            # An uncommitted membership may be removed. `LogTruncated` renews the promise.
+            self._promises.membership_number = 0
+
     def _removes_committed_entries(self, to: Head) -> bool:
         """Whether truncating would cost a follower entries that may have counted for a commit."""
         process = self._process
         if not process.has_had_voters or process.node.is_leading or not process.trusts_disks:
             return False
-        retained_id = process.checker.nodes[process.node.name].retained_id
-        return retained_id > max(to.last_id, process.checker.trimmed_id)
+        checker = process.checker
+        retained_id = checker.nodes[process.node.name].retained_id
+        counted_id = min(retained_id, checker.committed_id_in(process.epoch))
+        return counted_id > max(to.last_id, checker.trimmed_id)
 
     def _check_message(self, link: LinkId, message: Message) -> None:
         process = self._process
