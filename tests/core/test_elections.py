@@ -49,6 +49,11 @@ def test_vote_is_granted_to_one_candidate_and_only_in_the_current_epoch() -> Non
     assert [node.ask_for_vote(name, 4) for name in "ac"] == [[True], [False]]
 
 
+def test_vote_is_not_repeated_for_another_process_with_the_same_node_id() -> None:
+    node = LoneNode().boot()
+    assert [node.ask_for_vote(name, 3) for name in ("c/1", "c/2")] == [[True], [False]]
+
+
 @pytest.mark.parametrize("is_pre_vote", [False, True])
 @pytest.mark.parametrize(
     ("recency", "is_granted"),
@@ -375,6 +380,14 @@ def test_leader_steps_down_only_for_real_damage() -> None:
     assert node.core.role is RaftRole.FOLLOWER
 
 
+def test_pre_vote_of_an_earlier_round_does_not_count() -> None:
+    node = LoneNode("abcde").boot()
+    for name in "ac":
+        assert node.ticks_until(VoteRequest)
+        node.vote(name)
+    assert node.core.role is RaftRole.PRE_CANDIDATE
+
+
 def test_former_leader_reports_its_log_only_after_its_last_write() -> None:
     node = LoneNode().boot().lead()
     node.is_disk_hung = True
@@ -383,6 +396,16 @@ def test_former_leader_reports_its_log_only_after_its_last_write() -> None:
     node.greet(welcome("c", 3))
     node.jobs.rotate()  # The epoch is stored before the batch.
     assert [report.head.last_id for report in node.resume_disk().of(LogReport)] == [3]
+
+
+def test_former_leader_campaigns_once_the_disk_has_refused_its_last_write() -> None:
+    node = LoneNode().boot().lead()
+    node.is_disk_hung = True
+    node.append()
+    node.deliver(ev.Ticked(300))
+    node.refuse_write()
+    node.connect("ac")
+    assert node.ticks_until(VoteRequest)
 
 
 def test_node_that_is_elected_again_starts_from_its_current_log() -> None:

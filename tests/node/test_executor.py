@@ -170,7 +170,7 @@ async def test_closed_link_sends_nothing_more(node, peer):
 
 
 @covers(effects.Dial, effects.StopDialling)
-async def test_node_dials_a_peer_until_it_is_told_to_stop(drive):
+async def test_node_dials_a_peer_until_the_core_stops_it(drive):
     node, first, second = await drive(), await drive(), await drive()
     for index, other in enumerate((first, second)):
         node.executor.perform(effects.Dial(index, other.url))

@@ -87,12 +87,12 @@ async def assert_continues_after(cluster, last_id):
 def cluster(request, nodes, tmp_path, monkeypatch):
     small_segments = partial(open_directory, segment_bytes_max=10_000)
     monkeypatch.setattr("replog.node.node.open_directory", small_segments)
-    ask = accept_loss._ask_until_timeout
+    query_peer = accept_loss._ask_until_timeout
 
     async def wait_only_for_a_running_node(url, *arguments):
         is_running = url in map(nodes.url, nodes.running)
         monkeypatch.setattr(accept_loss, "PEER_WAIT_S", DEADLINE_S if is_running else 0.05)
-        return await ask(url, *arguments)
+        return await query_peer(url, *arguments)
 
     monkeypatch.setattr(accept_loss, "_ask_until_timeout", wait_only_for_a_running_node)
     nodes.failover = request.param

@@ -149,7 +149,7 @@ def hang_other_disks(world: World, node: SimNode) -> None:
 
 
 def cut_off(world: World, node: SimNode) -> None:
-    """Break a node's links. A master goes on to store entries that no other voter has."""
+    """Break a node's links. A master continues to store entries that no other voter has."""
     duration, voters = _duration(world), world.membership.voters
     if world.random.random() < 0.7:
         others = [other for other in voters if other is not node]

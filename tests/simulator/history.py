@@ -117,7 +117,7 @@ def _check_safety(world: World) -> None:
 
 def check_recovery(world: World) -> None:
     """Stop all faults, and check that requests finish and the logs converge (P9)."""
-    is_random = bool(world.profile.actions)  # A script goes on to inspect the world.
+    is_random = bool(world.profile.actions)  # A script inspects the world afterwards.
     if is_random:
         availability.check_majority_recovers(world)
     world.stop_faults()

@@ -30,6 +30,12 @@ LOST_TAIL = do.StoreTailLoss(is_resolved=False)
 # --- welcome ----------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("has_lost_tail", [False, True])
+def test_report_says_whether_an_intact_log_has_lost_its_tail(has_lost_tail) -> None:
+    [report] = LoneNode(has_lost_tail=has_lost_tail).boot().greet(welcome()).of(LogReport)
+    assert report.has_lost_tail is has_lost_tail
+
+
 def test_welcome_is_recorded_and_stored_only_where_it_is_new() -> None:
     node = LoneNode().boot()
     message = welcome(member_urls=tuple("abc"), has_failover=True, is_commit_provisional=True)

@@ -88,6 +88,14 @@ def test_follower_that_lost_its_tail_counts_once_it_has_caught_up() -> None:
     assert not node.acknowledge("a").of(CaughtUp)
 
 
+def test_follower_that_lost_its_tail_must_also_copy_the_empty_batches() -> None:
+    node = LoneNode().boot()
+    old_head = node.disk.head
+    node.lead()
+    assert not node.report("a", old_head, has_lost_tail=True).of(CaughtUp)
+    assert node.acknowledge("a").of(CaughtUp)
+
+
 def test_caught_up_is_sent_at_once_for_a_complete_log_that_reported_a_lost_tail() -> None:
     node = LoneNode().boot().lead()
     damage = (Damage(node.disk.head, None, "segment", 0, "a bit flipped", 3),)

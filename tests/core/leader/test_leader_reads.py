@@ -36,6 +36,12 @@ def test_linearizable_read_waits_for_a_check_that_began_after_it() -> None:
     assert second == [do.AnswerRead(2, 2, has_leader=True, lag=0)]
 
 
+def test_non_voter_does_not_confirm_a_leader_check() -> None:
+    node = LoneNode("abc", "d").boot().lead()
+    node.read(is_linearizable=True)
+    assert [freshness(node.confirm(name)) for name in "da"] == [[], [True]]
+
+
 def test_leader_check_is_repeated_at_the_heartbeat_interval_if_none_is_in_flight() -> None:
     node = LoneNode().boot().lead()
     assert node.ticks_until(LeaderCheck) == 50

@@ -130,6 +130,15 @@ def test_new_node_at_the_listed_address_of_the_leader_does_not_replace_it() -> N
     assert members.get("d") == Member("d", "b", "b", has_vote=False)
 
 
+def test_wiped_voter_is_replaced_by_a_non_voter_once_the_others_have_a_majority() -> None:
+    node = LoneNode().boot().elect()
+    node.report("c")
+    node.connect("c", node_id="new")
+    assert not node.tick().memberships
+    [members] = (node.report("a") + node.tick()).memberships
+    assert (members.voters, members.get("new").has_vote) == ({*"ab"}, False)
+
+
 @pytest.mark.parametrize("obstacle", ["", "unsent entry", "old epoch", "unreachable", "voter down"])
 def test_non_voter_is_promoted_once_it_is_caught_up_and_the_active_voters_reach_it(obstacle):
     node = LoneNode("abc", "d").boot()

@@ -1,4 +1,4 @@
-"""To whom a leader transfers its leadership, and when."""
+"""Which node a leader transfers its leadership to, and when."""
 
 from __future__ import annotations
 
@@ -24,6 +24,13 @@ def test_transferee_is_the_next_or_the_requested_voter_with_the_whole_log(
     node.append()
     node.acknowledge(acknowledged)
     assert node.deliver(ev.LeaderTransferRequested(requested)).receivers(TimeoutNow) == transferee
+
+
+def test_transferee_has_the_empty_batches_too() -> None:
+    node = LoneNode().boot().lead()
+    node.deliver(ev.TrimRequested(2))
+    node.acknowledge("a")
+    assert node.deliver(TRANSFER).receivers(TimeoutNow) == "a"
 
 
 def test_transferee_is_not_a_silent_follower() -> None:

@@ -90,7 +90,7 @@ class ElectionRules:
             self._has_granted_pre_vote = True
         else:
             is_decided = vote.epoch in process.welcomed_epochs.values()
-            # A pre-candidate that repeats its vote goes on collecting pre-votes.
+            # A pre-candidate that repeats its vote keeps collecting pre-votes.
             is_repeated = isinstance(event, Received) and not is_follower
             self._quiet_until = 0 if is_decided or is_repeated else process.now + self._timeout
         if isinstance(event, Received):  # A vote that waited for the disk may be outdated.
