@@ -101,13 +101,17 @@ def check_system(system: System) -> None:
 
 
 def _check_doctor(system: System) -> None:
-    """Wait until `doctor` finds nothing unexpected, and knows exactly the running nodes."""
+    """Wait until `doctor` finds nothing unexpected, and knows exactly the running nodes.
+
+    The producers still run, so a secondary may be behind at each attempt.
+    """
     outputs: list[Output] = []
+    allowed = ("entry behind", "entries behind", *system.ledger.allowed_findings)
 
     def is_clean() -> bool:
         outputs.append(system.workstation.attempt("replog doctor --json"))
         return outputs[-1].status == 0 and all(
-            any(part in finding["text"] for part in system.ledger.allowed_findings)
+            any(part in finding["text"] for part in allowed)
             for finding in json.loads(outputs[-1].stdout)["findings"]
         )
 
