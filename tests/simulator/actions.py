@@ -266,6 +266,8 @@ def ask_replaced_master(world: World, _: SimNode) -> None:
     Random faults rarely leave a replaced master in office for long enough to be asked.
     """
     old, clients = world.master, world.clients
+    world.leases.acquire()
+    world.run_for(seconds(0.05))
     for other in world.secondaries:
         world.network.cut(old, other)
     isolate_master(world, old)
@@ -347,4 +349,5 @@ HANDLERS: dict[str, Callable[[World, SimNode], None]] = {
     "ignore syncs": uncapped_faults.ignore_syncs,
     "lose writes": uncapped_faults.lose_writes,
     "wipe any": uncapped_faults.wipe,
+    "force an election": uncapped_faults.force_election,
 }

@@ -130,10 +130,11 @@ def fill_disk(world: World, node: SimNode) -> None:
 
 def interrupt_write(world: World, node: SimNode) -> None:
     """Break a node's links while its disk hangs in a write, which may then be refused."""
+    duration = 2 * _duration(world)
     if node.writer is not None:
-        node.writer.hangs_until = world.clock.now + 2 * _duration(world)
+        node.writer.hangs_until = world.clock.now + duration
     if world.random.random() < 0.5:
-        fill_disk(world, node)
+        world.clock.after(duration, partial(_act_unless_over, fill_disk, world, node))
     world.clients.append(concern="majority")
     world.clock.after(seconds(0.02), partial(_act_unless_over, cut_off, world, node))
 

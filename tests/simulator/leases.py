@@ -6,12 +6,14 @@ PURE.
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import TYPE_CHECKING
 
-from replog.core.consumers import AcquireLease, ConsumerState, Denied
+from replog.core.consumers import AcquireLease, CommitOffset, ConsumerState, Denied
 from replog.core.effects import AnswerConsumer
 from replog.core.events import ConsumerRequested
 from replog.core.types import EntryId
+from tests.simulator.clock import seconds
 from tests.simulator.invariants import SEGMENTS
 from tests.simulator.violation import raise_violation
 
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
     from tests.simulator.world import World
 
 CONSUMERS = ("mailer", "indexer")
+RENEWAL_DELAY_MAX = seconds(6.0)
 
 
 class Leases:
@@ -59,7 +62,9 @@ class Leases:
         """Allow the loss of the leases so far, because an operator has accepted a loss."""
         self._granted, self._replaced = {}, set()
 
-    def answered(self, answer: AnswerConsumer) -> None:
+    def answered(self, node: SimNode, answer: AnswerConsumer) -> None:
+        if answer.request not in self._requests:
+            return  # `ReadRules` checks the response to a renewal.
         consumer, earlier = self._requests.pop(answer.request)
         if isinstance(answer.outcome, ConsumerState | Denied):
             self._decided_requests.add(answer.request)
@@ -67,6 +72,14 @@ class Leases:
             self._world.count("lease granted")
             self._granted.setdefault(consumer, set()).add(answer.outcome.holder)
             self._replaced |= earlier
+            for _ in range(2):
+                delay = self._world.random.randint(0, RENEWAL_DELAY_MAX)
+                node.after(delay, partial(self._renew, node, consumer, answer.outcome))
+
+    def _renew(self, node: SimNode, consumer: str, granted: ConsumerState) -> None:
+        """Renew a lease at the node that granted it, which may have been replaced since."""
+        command = CommitOffset(granted.handled_id, granted.lease)
+        node.deliver(ConsumerRequested(self._world.clients.next_number(), consumer, command))
 
     def check_final_state(self, master: SimNode) -> None:
         """Check that the log has the latest leases, and that the master knows them."""

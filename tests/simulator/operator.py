@@ -105,18 +105,18 @@ def _help_voters(world: World) -> None:
         world.count("operator: lost majority")
         verified = [node for node in with_log if world.checker.nodes[node.name].view.is_intact]
         survivor = max(verified or with_log, key=_recency)
-        _restart_as_master(world, survivor, takes_over=True, accepts_loss=False)
+        restart_as_master(world, survivor, takes_over=True, accepts_loss=False)
     elif len(intact) < quorum and not is_unanimity_possible:
         world.count("operator: lost tails")
         # Voters that have lost the latest membership cannot vote, even for --accept-loss.
         takes_over = survivor not in able or len(able) < quorum
         seed_urls = survivor.seed_urls
         survivor.seed_urls += tuple(node.url for node in moved if node is not survivor)
-        _restart_as_master(world, survivor, takes_over=takes_over, accepts_loss=True)
+        restart_as_master(world, survivor, takes_over=takes_over, accepts_loss=True)
         survivor.seed_urls = seed_urls
     elif len(set(intact) - {survivor}) < quorum and _has_only_copy_of_damage(world, survivor):
         world.count("operator: corrupt only copy")
-        _restart_as_master(world, survivor, takes_over=False, accepts_loss=True)
+        restart_as_master(world, survivor, takes_over=False, accepts_loss=True)
 
 
 def _has_only_copy_of_damage(world: World, node: SimNode) -> bool:
@@ -163,9 +163,7 @@ def _restart_with_seeds(world: World, node: SimNode, urls: list[str]) -> None:
         node.role, node.seed_urls = settings
 
 
-def _restart_as_master(
-    world: World, node: SimNode, *, takes_over: bool, accepts_loss: bool
-) -> None:
+def restart_as_master(world: World, node: SimNode, *, takes_over: bool, accepts_loss: bool) -> None:
     """Start a node once with `--role master` and the given flags."""
     role, node.role = node.role, Role.MASTER
     world.leases.excuse_granted()

@@ -86,6 +86,7 @@ UNCAPPED_ACTIONS: dict[str, float] = {
     "ignore syncs": 3.0,
     "lose writes": 2.0,
     "wipe any": 0.7,
+    "force an election": 2.0,
     "corrupt a batch": 2.0,
     "lose power everywhere": 2.0,
 }

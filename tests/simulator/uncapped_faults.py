@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from tests.simulator import operator
 from tests.simulator.invariants import SEGMENTS
 
 if TYPE_CHECKING:
@@ -55,6 +56,14 @@ def ignore_syncs(world: World, node: SimNode) -> None:
 def lose_writes(world: World, node: SimNode) -> None:
     node.disk.writes_to_lose = world.random.choice((1, 2, 5))
     world.checker.mark_corrupt(node.name)
+
+
+def force_election(world: World, node: SimNode) -> None:
+    """Restart any member with --take-over or --accept-loss, whatever the other nodes hold."""
+    if world.profile.has_failover and node.core is not None and node.core.members is not None:
+        takes_over = world.random.random() < 0.5
+        world.count("forced election")
+        operator.restart_as_master(world, node, takes_over=takes_over, accepts_loss=not takes_over)
 
 
 def wipe(world: World, node: SimNode) -> None:

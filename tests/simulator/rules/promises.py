@@ -118,6 +118,10 @@ class PromiseRules:
         elif effect.is_uncommitted:
             rule = "committed entries are not quarantined as uncommitted"
             self._require(not self._removes_committed_entries(effect.to), rule, effect)
+        if process.leader_link is None and not process.node.is_leading:
+            is_unreadable = process.damage and process.damage[0].is_read_error
+            rule = "a node without a leader keeps a tail that it cannot read"
+            self._require(not is_unreadable, rule, process.damage)
         if not process.has_lost_tail:
             # An uncommitted membership may be removed. `LogTruncated` renews the promise.
             self._promises.membership_number = 0

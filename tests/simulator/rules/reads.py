@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass
 
-from replog.core.consumers import Denied
+from replog.core.consumers import CommitOffset, ConsumerState, Denied
 from replog.core.effects import (
     AnswerAppend,
     AnswerConsumer,
@@ -39,7 +39,7 @@ from replog.core.messages import (
     ReadIndexRequest,
     ReadIndexResponse,
 )
-from replog.core.types import EntryId, NodeId
+from replog.core.types import EntryId, NodeId, ticks
 from tests.simulator.rules.leadership import LeadershipRules
 from tests.simulator.rules.process import ObservedProcess
 
@@ -48,6 +48,8 @@ FINAL_REFUSALS = {
     RefusalReason.KEY_REUSED,
     RefusalReason.UNKNOWN_ID,
 }
+RENEWAL_CONFIRMATION_AGE_MAX = ticks(2.0)
+"""A successor waits longer than this before it gives a consumer's lease to another process."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +77,7 @@ class ReadRules:
         """The process's clock at each step."""
         self._arrivals: dict[Hashable, Arrival] = {}
         self._linearizable_reads: set[RequestId] = set()
+        self._renewals: set[RequestId] = set()
         self._sent_at: dict[Hashable, int] = {}
         """The step at which each leader check or read index request was first sent."""
         self._confirmed_by: dict[NodeId, int] = {}
@@ -98,6 +101,8 @@ class ReadRules:
                 self._record_arrival(event.request)
                 if isinstance(event, ReadRequested) and event.is_linearizable:
                     self._linearizable_reads.add(event.request)
+                elif isinstance(event, ConsumerRequested) and type(event.command) is CommitOffset:
+                    self._renewals.add(event.request)
             case AppendsRequested(appends):
                 for append in appends:
                     self._record_arrival(append.request)
@@ -141,6 +146,11 @@ class ReadRules:
                 self._check_confirmed(request, effect, leadership)
             case AnswerConsumer(request, Denied()):
                 self._check_confirmed(request, effect, leadership)
+            case AnswerConsumer(request, ConsumerState()) if request in self._renewals:
+                is_immediate = self._arrivals[request].step == self._step
+                if is_immediate and not leadership.is_alone:
+                    is_recent = self._confirmation_age(leadership) <= RENEWAL_CONFIRMATION_AGE_MAX
+                    self._require(is_recent, "a renewal needs a recent confirmation", effect)
 
     def _check_message(
         self, link: LinkId, message: Message, leadership: LeadershipRules | None
@@ -163,10 +173,12 @@ class ReadRules:
         if answer.request in self._linearizable_reads:
             self._check_confirmed(answer.request, answer, leadership)
         if not leadership.is_alone:
-            self._count_confirmations(leadership)
-            confirmed_at = max(self._ticks[self._confirmed_at], leadership.started_at)
             rule = "a leader's lag counts from the start of its last confirmed check"
-            self._require(answer.lag >= self._process.now - confirmed_at, rule, answer)
+            self._require(answer.lag >= self._confirmation_age(leadership), rule, answer)
+
+    def _confirmation_age(self, leadership: LeadershipRules) -> int:
+        self._count_confirmations(leadership)
+        return self._process.now - max(self._ticks[self._confirmed_at], leadership.started_at)
 
     def _check_follower_read(self, answer: AnswerRead) -> None:
         def latest_visible(times: dict[EntryId, int]) -> int:
