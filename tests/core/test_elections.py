@@ -315,6 +315,25 @@ def test_loss_is_accepted_for_one_election() -> None:
     assert not node.campaign().history.of(VoteRequest)[-1].accepts_loss
 
 
+def test_loss_that_a_single_voter_has_accepted_is_not_accepted_again_in_an_election() -> None:
+    node = LoneNode("b", "ac", owner="b").boot(accepts_loss=True)
+    node.report("ac")
+    assert node.append().of(do.Persist)
+    node.deliver(ev.MembersChanged(membership("abc", number=2)))
+    node.connect("ac")
+    assert node.ticks_until(VoteRequest)
+    assert not node.history.of(VoteRequest)[-1].accepts_loss
+
+
+@pytest.mark.parametrize("has_recovered", [False, True])
+def test_single_voter_that_steps_down_during_its_recovery_still_has_a_lost_tail(has_recovered):
+    node = LoneNode("b", "ac", owner="b", has_lost_tail=True).boot()
+    node.report("ac" if has_recovered else "a")
+    node.deliver(ev.MembersChanged(membership("abc", number=2)))
+    [vote] = node.receive("c", VoteRequest(9, "c", AHEAD._replace(epoch=8), False)).of(VoteResponse)
+    assert vote.has_lost_tail is not has_recovered
+
+
 # --- stepping down ----------------------------------------------------------------------------
 
 
