@@ -252,6 +252,17 @@ def test_range_that_the_leader_lacks_is_truncated_unless_a_later_entry_is_commit
     assert [type(one) for one in effects if not isinstance(one, do.LogMessage)] == outcome
 
 
+@pytest.mark.parametrize(("committed", "outcome"), [(2, do.TruncateLog), (3, Refusal)])
+def test_diverged_range_without_entries_is_truncated_unless_a_later_entry_is_committed(
+    committed, outcome
+) -> None:
+    node = LoneNode("", log=LOG[:], committed=committed)
+    damage = node.disk.corrupt(3, 2)
+    node.boot().follow("c", 2)
+    effects = node.deliver(ev.RepairFailed(damage, "it differs", has_diverged=True))
+    assert [type(one) for one in effects.of(do.TruncateLog | Refusal)] == [outcome]
+
+
 @pytest.mark.parametrize(
     ("fetched", "log_start_id", "reconnects"),
     [

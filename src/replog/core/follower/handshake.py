@@ -382,10 +382,11 @@ class Handshake:
     def handle_divergent_repair(self, damage: Damage, out: list[Effect]) -> None:
         """Handle a repair whose batches do not fit the hash chain after the corrupt range.
 
-        The leader then has a different entry at the end of the damaged range.
+        The leader then has a different batch at the end of the damaged range. If the range has only
+        empty batches, the entries before it still match the leader's.
         """
         assert damage.last_id is not None, f"no intact batch follows {damage}"
-        self._truncate_unless_committed(damage, damage.last_id, out)
+        self._truncate_unless_committed(damage, max(damage.first_id, damage.last_id), out)
 
     def _truncate_unless_committed(
         self, damage: Damage, differs_from: EntryId, out: list[Effect]
