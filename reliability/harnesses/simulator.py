@@ -2,7 +2,7 @@
 
 PURE.
 
-Each case runs 100 seeds in one mode. Every fourth seed may destroy the last copy, and checks only
+Each case runs 100 seeds in one mode. Every sixth seed may destroy the last copy, and checks only
 safety.
 """
 
@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from reliability.harness import Counts, Harness, Mode, always
-from tests.simulator.history import run_mixed
+from tests.simulator.history import run
 
 SEEDS = 100
 QUICK_SEEDS = 3
@@ -24,7 +24,7 @@ def run_seeds(case: int, directory: Path, *, has_failover: bool, seeds: int = SE
     del directory
     counts: Counter[str] = Counter()
     for seed in range(case * seeds, (case + 1) * seeds):
-        counts.update(run_mixed(seed, has_failover=has_failover).counts)
+        counts.update(run(seed, has_failover=has_failover).counts)
     return counts
 
 

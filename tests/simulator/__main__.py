@@ -37,7 +37,7 @@ def main() -> int:
                 has_failover=not arguments.fixed_master,
                 steps=arguments.steps,
                 focus=arguments.focus,
-                is_capped=not arguments.uncapped,
+                is_uncapped=arguments.uncapped,
                 trace=trace,
             )
         except Exception:  # noqa: BLE001 - any exception fails the seed

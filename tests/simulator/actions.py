@@ -217,6 +217,35 @@ def corrupt_running_node(world: World, node: SimNode) -> None:
         world.faults.corrupt(node, while_running=True)
 
 
+def corrupt_uncommitted_batch(world: World, _: SimNode) -> None:
+    """Corrupt the first of the batches that a master stores while it is cut off."""
+    master, faults = world.master, world.faults
+    if not world.is_serving or not world.membership.is_stable:
+        return
+    _cut_off_master(world)
+    for _number in range(2):
+        world.clients.append(concern="majority", node=master)
+        world.run_for(seconds(0.05))
+    if master.writer is not None:
+        master.writer.note_durable()
+    world.run_for(seconds(0.05))
+    if not faults.can_lose_data(master):
+        return
+    faults.kill(master)
+    master.disk.settle()
+    committed_id = world.checker.committed_id
+    batches = [one for one in faults.stored_batches(master) if one.last_id > committed_id]
+    if batches and batches[0].is_marked:
+        world.count("uncommitted batch corrupted")
+        faults.corrupt_batch(master, batches[0])
+
+
+def _cut_off_master(world: World) -> None:
+    for other in world.secondaries:
+        world.network.cut(world.master, other)
+    isolate_master(world, world.master)
+
+
 def lose_oldest_segments(world: World, node: SimNode) -> None:
     """Remove segments. Sometimes ask for the copies of an entry in them while they are missing."""
     world.faults.lose_oldest_segments(node)
@@ -265,12 +294,11 @@ def ask_replaced_master(world: World, _: SimNode) -> None:
 
     Random faults rarely leave a replaced master in office for long enough to be asked.
     """
-    old, clients = world.master, world.clients
+    clients = world.clients
     world.leases.acquire()
     world.run_for(seconds(0.05))
-    for other in world.secondaries:
-        world.network.cut(old, other)
-    isolate_master(world, old)
+    old = world.master
+    _cut_off_master(world)
     if not world.clock.wait_for(
         lambda: world.master is not old and world.is_serving, within=seconds(2.0)
     ):
@@ -329,6 +357,7 @@ HANDLERS: dict[str, Callable[[World, SimNode], None]] = {
     "hang reads": backups.hang_reads,
     "fail reads": fail_reads,
     "corrupt a running node": corrupt_running_node,
+    "corrupt an uncommitted batch": corrupt_uncommitted_batch,
     "interrupt a repair": interrupt_repair,
     "suspend": lambda world, node: world.faults.suspend(node),
     "race on topics": race_on_topics,
@@ -350,4 +379,5 @@ HANDLERS: dict[str, Callable[[World, SimNode], None]] = {
     "lose writes": uncapped_faults.lose_writes,
     "wipe any": uncapped_faults.wipe,
     "force an election": uncapped_faults.force_election,
+    "lose committed entries": uncapped_faults.lose_committed_entries,
 }

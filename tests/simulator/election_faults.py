@@ -163,6 +163,17 @@ def cut_off(world: World, node: SimNode) -> None:
     world.clients.append(concern="majority", entries=3, node=node)
 
 
+def lose_all_tails_soon(world: World, node: SimNode) -> None:
+    """Let no voter trust its log, while one node alone has stored the latest membership."""
+    if "lose all tails" in world.profile.actions:
+        cut_off(world, node)
+        world.clock.after(seconds(0.05), partial(_act_unless_over, _lose_all_tails, world, node))
+
+
+def _lose_all_tails(world: World, _: SimNode) -> None:
+    world.faults.lose_all_tails()
+
+
 def start_rival_campaigns(world: World, _: SimNode) -> None:
     """Transfer the leadership to several nodes at once, which then campaign in one epoch."""
     master = world.master
@@ -223,6 +234,7 @@ TARGETED_FAULTS = (
     cut_off,
     fill_disk,
     interrupt_write,
+    lose_all_tails_soon,
 )
 HANDLERS = {
     "cut off": cut_off,

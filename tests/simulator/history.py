@@ -29,6 +29,8 @@ ELECTION_SEEDS = range(1, 2**63, 3)
 """With failover, every third history is an election history."""
 FAST_ELECTION_SEEDS = ELECTION_SEEDS[:32]
 """The election histories that `make test` runs."""
+UNCAPPED_SEEDS = range(5, 2**63, 6)
+"""In every sixth history, faults may destroy the last copy of an entry."""
 HANDLERS = actions.HANDLERS | election_faults.HANDLERS
 
 
@@ -49,20 +51,22 @@ def run(
     has_failover: bool,
     steps: int | None = None,
     focus: str | None = None,
-    is_capped: bool = True,
+    is_uncapped: bool = False,
     trace: Trace | None = None,
 ) -> Outcome:
-    """Run one history. If `is_capped`, no fault destroys the last copy of any entry.
+    """Run one history. Without `steps` and `focus`, the seed also selects its kind.
 
     Raises:
         AssertionError: A guarantee or an internal assertion failed. The exception's note contains
             the command that replays the history.
     """
-    random = FastRandom(seed)
+    random, is_default = FastRandom(seed), steps is None and focus is None
+    is_capped = not (is_uncapped or (is_default and seed in UNCAPPED_SEEDS))
     profile = draw_profile(
         random, has_failover=has_failover, steps=steps, focus=focus, is_capped=is_capped
     )
-    if has_failover and is_capped and steps is None and focus is None and seed in ELECTION_SEEDS:
+    is_election_seed = seed in ELECTION_SEEDS if is_capped else random.random() < 0.5
+    if has_failover and is_default and is_election_seed:
         profile = focus_on_elections(random, profile)
     elif has_failover and not profile.starts_after_bootstrap and focus is None:
         profile = replace(profile, actions=profile.actions | SINGLE_VOTER_ACTIONS)
@@ -74,7 +78,7 @@ def run(
         options = "" if has_failover else " --fixed-master"
         options += "" if steps is None else f" --steps {steps}"
         options += "" if focus is None else f' --focus "{focus}"'
-        options += "" if is_capped else " --uncapped"
+        options += " --uncapped" if is_uncapped else ""
         error.add_note(
             f"reproduce with: .venv/bin/python -m tests.simulator --seed {seed}{options} --trace"
         )
@@ -82,11 +86,6 @@ def run(
     return Outcome(
         seed, world.steps, world.all_counts(), trace.hash() if trace is not None else None
     )
-
-
-def run_mixed(seed: int, *, has_failover: bool) -> Outcome:
-    """Run a history, every fourth one uncapped."""
-    return run(seed, has_failover=has_failover, is_capped=seed % 4 != 3)
 
 
 def _simulate(world: World) -> None:

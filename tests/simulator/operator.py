@@ -16,6 +16,7 @@ from replog.core.write_concern import majority
 from replog.node.monitoring.status import Role
 from tests.simulator import backups
 from tests.simulator.clock import seconds
+from tests.simulator.reader import find_trailers
 
 if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
@@ -80,6 +81,8 @@ def _help_voters(world: World) -> None:
     if any(node.is_leading for node in world.nodes) or not with_log:
         if world.master.is_leading and world.master.core.single_voter is not None:
             _help_fixed_master(world)  # Before its first membership, a log has one voter.
+        elif world.master.is_leading:
+            _help_master_without_majority(world)
         return
     survivor = max(with_log, key=_recency)
     members = survivor.directory.log.members or world.membership.committed
@@ -119,6 +122,21 @@ def _help_voters(world: World) -> None:
         restart_as_master(world, survivor, takes_over=False, accepts_loss=True)
 
 
+def _help_master_without_majority(world: World) -> None:
+    """Give up a voter's corrupt, uncommitted range if the master's first commit waits for it."""
+    leadership = world.master.rules.leadership
+    voters = [node for node in world.nodes if node.node_id in leadership.voters and node.core]
+    damaged = [
+        node
+        for node in voters
+        if any((one.last_id or 0) > world.checker.committed_id for one in node.directory.log.damage)
+    ]
+    has_majority = len(voters) - len(damaged) >= majority(len(leadership.voters))
+    if damaged and not (has_majority or leadership.knows_commit_index):
+        world.count("operator: corrupt only copy")
+        restart_as_master(world, damaged[0], takes_over=False, accepts_loss=True)
+
+
 def _has_only_copy_of_damage(world: World, node: SimNode) -> bool:
     """Whether no other disk has anything after the batch that precedes a node's damage."""
     if not node.directory.log.damage:
@@ -127,7 +145,10 @@ def _has_only_copy_of_damage(world: World, node: SimNode) -> bool:
     for name, record in world.checker.nodes.items():
         view = record.view
         has_before = before.hash in view.hashes or before.last_id <= view.missing_id
-        if name != node.name and (record.is_corrupt or (has_before and view.hash != before.hash)):
+        may_hide_more = record.is_corrupt and any(
+            find_trailers(file.durable, after_id=before.last_id - 1) for _, file in view.files()
+        )
+        if name != node.name and (may_hide_more or (has_before and view.hash != before.hash)):
             return False
     return True
 

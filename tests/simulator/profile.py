@@ -78,6 +78,7 @@ FAILOVER_ACTIONS: dict[str, float] = {
     "swap two volumes": 0.5,
     "wipe two": 0.7,
     "lose all tails": 0.7,
+    "corrupt an uncommitted batch": 0.5,
 }
 
 UNCAPPED_ACTIONS: dict[str, float] = {
@@ -86,7 +87,6 @@ UNCAPPED_ACTIONS: dict[str, float] = {
     "ignore syncs": 3.0,
     "lose writes": 2.0,
     "wipe any": 0.7,
-    "force an election": 2.0,
     "corrupt a batch": 2.0,
     "lose power everywhere": 2.0,
 }
@@ -120,9 +120,19 @@ ELECTION_LOSSES = {
     "lose tail": 3.0,
     "lose all tails": 1.0,
     "corrupt a running node": 1.0,
+    "corrupt an uncommitted batch": 1.5,
+    "fail reads": 1.0,
     "wipe": 0.5,
 }
 """The faults that only some of those histories have, because a majority may then not suffice."""
+
+UNCAPPED_ELECTION_LOSSES = {
+    "lose any tail": 2.0,
+    "corrupt any file": 1.0,
+    "force an election": 3.0,
+    "lose committed entries": 2.0,
+}
+"""The faults that uncapped election histories add."""
 
 SINGLE_VOTER_ACTIONS = {
     "lose tail": 6.0,
@@ -277,6 +287,8 @@ def focus_on_elections(random: Random, profile: Profile) -> Profile:
     """Return a variant of `profile` with many close elections, and few faults of the disks."""
     losses = {name: weight for name, weight in ELECTION_LOSSES.items() if name in profile.actions}
     weights = ELECTION_ACTIONS | (losses if random.random() < 0.4 else {})
+    if not profile.is_capped:
+        weights |= UNCAPPED_ELECTION_LOSSES
     return replace(
         profile,
         spares=min(random.choice((1, 1, 2)), NODES_MAX - 1 - profile.secondaries),

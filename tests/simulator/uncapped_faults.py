@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from tests.simulator import operator
+from tests.simulator.clock import seconds
 from tests.simulator.invariants import SEGMENTS
 
 if TYPE_CHECKING:
@@ -60,10 +61,27 @@ def lose_writes(world: World, node: SimNode) -> None:
 
 def force_election(world: World, node: SimNode) -> None:
     """Restart any member with --take-over or --accept-loss, whatever the other nodes hold."""
-    if world.profile.has_failover and node.core is not None and node.core.members is not None:
+    if node.core is not None and node.core.members is not None:
         takes_over = world.random.random() < 0.5
+        # A real node refuses to take over with a damaged log, unless it may give up the damage.
+        accepts_loss = not takes_over or world.checker.nodes[node.name].is_corrupt
         world.count("forced election")
-        operator.restart_as_master(world, node, takes_over=takes_over, accepts_loss=not takes_over)
+        operator.restart_as_master(world, node, takes_over=takes_over, accepts_loss=accepts_loss)
+
+
+def lose_committed_entries(world: World, _: SimNode) -> None:
+    """Cut the end off every log, let the master accept that loss, and append at once."""
+    master = world.master
+    if not world.is_serving or master.core.members is None:
+        return
+    world.count("committed entries lost")
+    for node in world.nodes:
+        lose_tail(world, node)
+    world.end_outages()
+    if world.clock.wait_for(lambda: master.core and master.core.members, within=seconds(1.0)):
+        operator.restart_as_master(world, master, takes_over=False, accepts_loss=True)
+        world.clock.wait_for(lambda: world.is_serving, within=seconds(3.0))
+        world.clients.append(concern="majority")
 
 
 def wipe(world: World, node: SimNode) -> None:

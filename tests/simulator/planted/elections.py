@@ -14,6 +14,7 @@ from tests.simulator.planted.bug import PlantedBug, edit
 
 NEEDS_VOTES = "a fixed master has no voters"
 NEEDS_LEADER_CHECKS = "a fixed master makes no leader checks"
+NEEDS_FORCED_ELECTIONS = "it needs a take-over and a second loss, which few histories have"
 
 BROKEN_RULES = {
     "forget a vote in a restart": edit(
@@ -86,5 +87,21 @@ BUGS = (
         edit(HeldResponses, "_is_confirmed", "return is_leader and ", "return "),
         focus="ask a replaced master",
         not_with_fixed_master=NEEDS_LEADER_CHECKS,
+    ),
+    PlantedBug(
+        "accept a single voter's loss again in a later election",
+        "P3",
+        edit(Raft, "_end_single_voter", "not single_voter.has_served", "True"),
+        test="tests/core/test_elections.py::"
+        "test_loss_that_a_single_voter_has_accepted_is_not_accepted_again_in_an_election",
+        undetectable_because=NEEDS_FORCED_ELECTIONS,
+    ),
+    PlantedBug(
+        "forget a lost tail when a single voter steps down",
+        "P3",
+        edit(Raft, "_end_single_voter", "single_voter.needs_all_reports", "False"),
+        test="tests/core/test_elections.py::"
+        "test_single_voter_that_steps_down_during_its_recovery_still_has_a_lost_tail",
+        undetectable_because=NEEDS_FORCED_ELECTIONS,
     ),
 )  # fmt: skip

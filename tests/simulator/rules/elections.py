@@ -180,10 +180,12 @@ class ElectionRules:
             self._require(
                 is_alone, "only a single voter leads without an election", process.members
             )
-            process.has_lost_tail = False
-        elif is_forced:
+            process.has_lost_tail = process.takes_over = False
+            process.is_recovering = process.has_started_with_loss and not process.accepts_loss
+            return
+        if is_forced:
             self._node.world.leases.revoked_before = process.epoch
-        if self._node.core.single_voter is None and not process.takes_over:
+        if not process.takes_over:
             is_elected = self._has_quorum(process.epoch, is_pre_vote=False)
             rule = "a leader has a majority of its epoch's votes"
             self._require(is_elected, rule, process.voters, votes)

@@ -90,6 +90,12 @@ class LeadershipRules:
         self.committed_number = 0
         self._was_alone = self.is_alone
         self._takes_over = process.takes_over and node.core.single_voter is None
+        may_lack_entries = node.directory.state.is_loss_unsettled or (
+            process.takes_over and process.log_id
+        )
+        needs_reports = may_lack_entries and not (process.accepts_loss or process.members)
+        self._unreported_urls = set(node.seed_urls if needs_reports else ())
+        """The secondaries that may hold entries which this single voter lacks."""
         self._committed_voters: frozenset[NodeId] = frozenset()
         self._heads = [process.head]
         self._numbers: dict[Head, int] = {}
@@ -201,6 +207,7 @@ class LeadershipRules:
     def _observe_message(self, link: LinkId, message: Message) -> None:
         stream = self._streams.get(link)
         if isinstance(message, LogReport):
+            self._unreported_urls.discard(self._process.node.links[link].end.peer.host.url)
             if stream is None or message.sequence_number >= stream.report_number:
                 stream = self._streams[link] = Stream(message.sequence_number)
                 stream.is_intact = not message.damage
@@ -224,8 +231,10 @@ class LeadershipRules:
                 self._check_commit(last_id)
             case Persist():
                 self._check_batch(effect)
-            case AnswerConsumer(_, ConsumerState(holder=holder)):
-                is_committed = self._lease_numbers.get(holder, inf) <= self.committed_number
+            case AnswerConsumer(_, ConsumerState(holder=holder, lease=lease)):
+                is_inherited = not lease.startswith(f"{self._process.epoch}-")
+                number = 0 if is_inherited else self._lease_numbers.get(holder, inf)
+                is_committed = number <= self.committed_number
                 self._require(is_committed, "a lease is granted once it is committed", effect)
 
     def _check_commit(self, last_id: int) -> None:
@@ -246,6 +255,8 @@ class LeadershipRules:
     def _check_batch(self, batch: Persist) -> None:
         rule = "entries wait for the epoch's first commit"
         self._require(self.knows_commit_index or not batch.messages, rule)
+        rule = "a single voter that may lack entries waits for the report of every secondary"
+        self._require(not (batch.messages and self._unreported_urls), rule, self._unreported_urls)
         if batch.messages or batch.members:
             self._grown_at = self._process.now
             rule = "the log does not grow during a transfer"

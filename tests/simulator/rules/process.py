@@ -61,10 +61,12 @@ class ObservedProcess:
 
     Attributes:
         epoch, vote: The latest ones that it has asked its disk to store.
-        known_commit_id: The highest commit index that it has stored, unless a loss has lowered it.
+        known_commit_id: The highest commit index that it has stored as a follower, unless a loss
+            has lowered it.
         peers: The node at the other end of each open link that this process dialled.
         leader_link: The link whose `Welcome` it accepted last, while that link is open.
         match_id: The last id that it has matched with the leader's log on that link, if any.
+        is_recovering: Whether it leads as a single voter whose log may still lack entries.
         trusts_disks: False in uncapped histories, whose disks may lose what they have synced.
     """
 
@@ -82,7 +84,9 @@ class ObservedProcess:
         self.known_commit_id = log.known_committed
         self.damage, self._damage_version = log.damage, 0
         has_damaged_tail = any(damage.last_id is None for damage in log.damage)
-        self.has_lost_tail = self.has_had_voters and (state.is_loss_unsettled or has_damaged_tail)
+        self.has_started_with_loss = state.is_loss_unsettled or has_damaged_tail
+        self.has_lost_tail = self.has_had_voters and self.has_started_with_loss
+        self.is_recovering = False
         self.peers: dict[LinkId, NodeId] = {}
         self.leader_link: LinkId | None = None
         self.match_id: EntryId | None = None
@@ -136,6 +140,10 @@ class ObservedProcess:
                 self._set_members(members)
             case LinkClosed(link):
                 self._forget(link)
+
+    def record_step_down(self) -> None:
+        self.has_lost_tail |= self.is_recovering and self.has_had_voters
+        self.is_recovering = False
 
     def _lower_commit_id(self, last_id: EntryId) -> None:
         """Allow the commit index to fall to the end of a leader's log, which may have a loss."""
@@ -199,7 +207,7 @@ class ObservedProcess:
             case StoreEpoch(epoch, owner):
                 self.epoch, self.vote = epoch, owner
                 self.pending_epoch_writes += 1
-            case StoreCommitId(committed_id):
+            case StoreCommitId(committed_id) if not self.node.is_leading:
                 self.known_commit_id = max(self.known_commit_id, committed_id)
             case StoreLogId(log_id):
                 self.log_id = log_id
@@ -207,3 +215,6 @@ class ObservedProcess:
                 self.member_urls = urls
             case StoreTailLoss(is_resolved) if self.node.core.single_voter is None:
                 self.has_lost_tail = not is_resolved and self.has_had_voters
+            case StoreTailLoss(is_resolved):
+                self.is_recovering = not (is_resolved or self.accepts_loss)
+                self.accepts_loss &= not is_resolved

@@ -32,6 +32,7 @@ from replog.core.messages import (
     LeaderCheckAck,
     LogReport,
     Message,
+    Truncate,
     VoteRequest,
     VoteResponse,
     Welcome,
@@ -98,7 +99,7 @@ class PromiseRules:
                 self._require(has_caught_up or is_leader, rule, event)
                 self._promises.has_lost_tail = False
             case TruncateLog():
-                self._check_truncation(effect)
+                self._check_truncation(effect, event)
             case StoreCommitId(committed_id) if not is_leader:
                 rule = "a follower commits only what it has matched with the leader's log"
                 self._require(committed_id <= (process.match_id or 0), rule, effect)
@@ -109,8 +110,12 @@ class PromiseRules:
                 rule = "a trim waits for its commit"
                 self._require(is_committed or not process.trusts_disks, rule, effect)
 
-    def _check_truncation(self, effect: TruncateLog) -> None:
+    def _check_truncation(self, effect: TruncateLog, event: Event | None) -> None:
         process = self._process
+        is_requested = isinstance(event, Received) and isinstance(event.message, Truncate)
+        if process.has_had_voters and not (is_requested or process.node.is_leading):
+            rule = "a voter records a lost tail before it gives up a damaged range"
+            self._require(process.has_lost_tail, rule, effect)
         if effect.is_trimmed:
             is_trimmed = process.head.last_id <= process.checker.trimmed_id
             rule = "only trimmed entries are deleted without a copy in the quarantine"
