@@ -334,6 +334,11 @@ def test_single_voter_that_steps_down_during_its_recovery_still_has_a_lost_tail(
     assert vote.has_lost_tail is not has_recovered
 
 
+def test_single_voter_that_has_lost_committed_entries_requires_them_of_a_candidate() -> None:
+    node = LoneNode("b", "ac", owner="b", has_lost_tail=True, committed=5).boot()
+    assert node.ask_for_vote("c", 9, LogRecency(8, 4, 2)) == [False]
+
+
 # --- stepping down ----------------------------------------------------------------------------
 
 

@@ -91,7 +91,7 @@ BUGS = (
     PlantedBug(
         "accept a single voter's loss again in a later election",
         "P3",
-        edit(Raft, "_end_single_voter", "not single_voter.has_served", "True"),
+        edit(Raft, "_step_down", "self._accepts_loss = False", "pass"),
         test="tests/core/test_elections.py::"
         "test_loss_that_a_single_voter_has_accepted_is_not_accepted_again_in_an_election",
         undetectable_because=NEEDS_FORCED_ELECTIONS,
@@ -99,7 +99,7 @@ BUGS = (
     PlantedBug(
         "forget a lost tail when a single voter steps down",
         "P3",
-        edit(Raft, "_end_single_voter", "single_voter.needs_all_reports", "False"),
+        edit(Raft, "_step_down", "self.state.has_lost_tail = self._has_lost_tail", "pass"),
         test="tests/core/test_elections.py::"
         "test_single_voter_that_steps_down_during_its_recovery_still_has_a_lost_tail",
         undetectable_because=NEEDS_FORCED_ELECTIONS,
