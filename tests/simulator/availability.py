@@ -64,8 +64,9 @@ def _is_intact(world: World, node: SimNode) -> bool:
     """Whether a disk has repaired all that it has lost, and no longer records a lost tail."""
     if world.faults.has_unrepaired_loss() and any(one.node is node for one in world.faults.losses):
         return False
-    state = dict(node.disk.durable_files("/data")).get("node.json")
-    return state is not None and not json.loads(state.durable)["is_loss_unsettled"]
+    files = dict(node.disk.durable_files("/data"))
+    has_files = "node.json" in files and "marks" in files
+    return has_files and not json.loads(files["node.json"].durable)["is_loss_unsettled"]
 
 
 def check_availability(world: World) -> None:
