@@ -339,6 +339,44 @@ def test_single_voter_that_has_lost_committed_entries_requires_them_of_a_candida
     assert node.ask_for_vote("c", 9, LogRecency(8, 4, 2)) == [False]
 
 
+@pytest.mark.parametrize(("epoch", "leads_again"), [(7, True), (1007, False)])
+def test_deposed_single_voter_resumes_its_recovery_unless_another_node_took_over(
+    epoch, leads_again
+):
+    node = LoneNode("b", "ac", owner="b", has_lost_tail=True, committed=5).boot(connects="")
+    node.connect("a", epoch=epoch)
+    assert node.core.role is RaftRole.FOLLOWER
+    node.tick(600)
+    assert (node.core.role is RaftRole.LEADER) is leads_again
+
+
+@pytest.mark.parametrize(("committed_id", "appends"), [(2, True), (5, False)])
+def test_single_voter_that_leads_again_remembers_a_loss_that_a_peer_revealed(committed_id, appends):
+    node = LoneNode("b", "ac", owner="b").boot(connects="")
+    node.connect("a", committed_id=committed_id)
+    node.connect("c", epoch=7)
+    node.tick(600)
+    assert bool(node.append().of(do.Persist)) is appends
+
+
+def test_single_voter_that_leads_again_does_not_repeat_a_finished_recovery() -> None:
+    node = LoneNode("b", "ac", owner="b", has_lost_tail=True).boot()
+    node.report("ac")
+    node.connect("c", epoch=7)
+    node.tick(600)
+    assert node.append().of(do.Persist)
+
+
+@pytest.mark.parametrize(("hello_fields", "is_kept"), [({}, True), ({"epoch": 1}, False)])
+def test_unused_accept_loss_applies_to_an_election_unless_a_backup_voided_it(hello_fields, is_kept):
+    node = LoneNode("b", "ac", owner="b").boot(connects="", accepts_loss=True)
+    node.connect("a", epoch_owner="b/earlier", **hello_fields)
+    node.deliver(ev.MembersChanged(membership("abc", number=2)))
+    node.connect("ac")
+    assert node.ticks_until(VoteRequest)
+    assert node.history.of(VoteRequest)[-1].accepts_loss is is_kept
+
+
 # --- stepping down ----------------------------------------------------------------------------
 
 

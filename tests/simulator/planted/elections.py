@@ -91,7 +91,7 @@ BUGS = (
     PlantedBug(
         "accept a single voter's loss again in a later election",
         "P3",
-        edit(Raft, "_step_down", "self._accepts_loss = False", "pass"),
+        edit(Raft, "_step_down", "self._single_voter.may_still_accept_loss", "self._accepts_loss"),
         test="tests/core/test_elections.py::"
         "test_loss_that_a_single_voter_has_accepted_is_not_accepted_again_in_an_election",
         undetectable_because=NEEDS_FORCED_ELECTIONS,

@@ -216,5 +216,5 @@ class ObservedProcess:
             case StoreTailLoss(is_resolved) if self.node.core.single_voter is None:
                 self.has_lost_tail = not is_resolved and self.has_had_voters
             case StoreTailLoss(is_resolved):
-                self.is_recovering = not (is_resolved or self.accepts_loss)
+                self.is_recovering = not is_resolved
                 self.accepts_loss &= not is_resolved

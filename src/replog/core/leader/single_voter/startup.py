@@ -259,6 +259,16 @@ class SingleVoter:
     # --- the gate -------------------------------------------------------------------------
 
     @property
+    def has_lost_tail(self) -> bool:
+        """Whether this log may lack entries, as node.json says until the recovery has finished."""
+        return self._is_tail_loss_stored
+
+    @property
+    def may_still_accept_loss(self) -> bool:
+        """Whether `--accept-loss` is still unused. It must not give up entries a second time."""
+        return self._accepts_loss and not self.has_served
+
+    @property
     def is_open(self) -> bool:
         return self.phase is StartupPhase.SERVING
 
