@@ -64,6 +64,9 @@ def _is_intact(world: World, node: SimNode) -> bool:
     """Whether a disk has repaired all that it has lost, and no longer records a lost tail."""
     if world.faults.has_unrepaired_loss() and any(one.node is node for one in world.faults.losses):
         return False
+    world.checker.check_disk(node.name)
+    if not world.checker.nodes[node.name].view.is_intact:
+        return False  # A torn write can look like corruption, and then counts as a lost tail.
     files = dict(node.disk.durable_files("/data"))
     has_files = "node.json" in files and "marks" in files
     return has_files and not json.loads(files["node.json"].durable)["is_loss_unsettled"]

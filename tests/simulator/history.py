@@ -11,6 +11,7 @@ from unittest.mock import patch
 from replog.core.effects import Stored
 from tests.simulator import actions, availability, election_faults
 from tests.simulator.clock import UNITS_PER_SECOND, seconds
+from tests.simulator.faults import BLOCK_BYTES
 from tests.simulator.profile import SINGLE_VOTER_ACTIONS, draw_profile, focus_on_elections
 from tests.simulator.reader_threads import read_lines
 from tests.simulator.requests import Append, Read
@@ -44,7 +45,7 @@ class Outcome:
     trace_hash: str | None
 
 
-@patch("replog.storage.files._BLOCK_BYTES", 64)  # Most segments are smaller than a real block.
+@patch("replog.storage.files._BLOCK_BYTES", BLOCK_BYTES)
 def run(
     seed: int,
     *,

@@ -40,6 +40,7 @@ class Leases:
         self._requests: dict[int, tuple[str, frozenset[str]]] = {}
         """The consumer of each request, and the holders that were known when it was sent."""
         self._decided_requests: set[int] = set()
+        self._renewals: set[int] = set()
         self._granted: dict[str, set[str]] = {}
         self._replaced: set[str] = set()
         """The holders whose lease was granted before a later one was requested and granted."""
@@ -63,7 +64,7 @@ class Leases:
         self._granted, self._replaced = {}, set()
 
     def answered(self, node: SimNode, answer: AnswerConsumer) -> None:
-        if answer.request not in self._requests:
+        if answer.request in self._renewals:
             return  # `ReadRules` checks the response to a renewal.
         consumer, earlier = self._requests.pop(answer.request)
         if isinstance(answer.outcome, ConsumerState | Denied):
@@ -79,7 +80,8 @@ class Leases:
     def _renew(self, node: SimNode, consumer: str, granted: ConsumerState) -> None:
         """Renew a lease at the node that granted it, which may have been replaced since."""
         command = CommitOffset(granted.handled_id, granted.lease)
-        node.deliver(ConsumerRequested(self._world.clients.next_number(), consumer, command))
+        self._renewals.add(request := self._world.clients.next_number())
+        node.deliver(ConsumerRequested(request, consumer, command))
 
     def check_final_state(self, master: SimNode) -> None:
         """Check that the log has the latest leases, and that the master knows them."""

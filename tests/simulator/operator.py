@@ -123,13 +123,14 @@ def _help_voters(world: World) -> None:
 
 
 def _help_master_without_majority(world: World) -> None:
-    """Give up a voter's corrupt, uncommitted range if the master's first commit waits for it."""
+    """Give up a corrupt range past the master's log, if its first commit waits for that voter."""
     leadership = world.master.rules.leadership
     voters = [node for node in world.nodes if node.node_id in leadership.voters and node.core]
+    last_id = world.master.directory.log.head.last_id
     damaged = [
         node
         for node in voters
-        if any((one.last_id or 0) > world.checker.committed_id for one in node.directory.log.damage)
+        if any((one.last_id or 0) > last_id for one in node.directory.log.damage)
     ]
     has_majority = len(voters) - len(damaged) >= majority(len(leadership.voters))
     if damaged and not (has_majority or leadership.knows_commit_index):
@@ -145,7 +146,7 @@ def _has_only_copy_of_damage(world: World, node: SimNode) -> bool:
     for name, record in world.checker.nodes.items():
         view = record.view
         has_before = before.hash in view.hashes or before.last_id <= view.missing_id
-        may_hide_more = record.is_corrupt and any(
+        may_hide_more = not view.is_intact and any(
             find_trailers(file.durable, after_id=before.last_id - 1) for _, file in view.files()
         )
         if name != node.name and (may_hide_more or (has_before and view.hash != before.hash)):
