@@ -169,10 +169,11 @@ class LeadershipRules:
                 self._heard_at[process.peers[link]] = process.now
                 self._observe_message(link, message)
             case Written(head):
-                self._numbers[head] = len(self._heads)
-                self._heads.append(head)
+                self._number_batch(head)
             case BatchesSent(link, head) if link in self._streams:
                 self._streams[link].sent = head
+                if head.epoch == process.epoch:  # A read may return an empty batch early.
+                    self._number_batch(head)
             case Persisted():
                 self._count_copies()
             case PersistRefused():
@@ -191,6 +192,11 @@ class LeadershipRules:
                 self._start_transfer(None)
             case MemberChangeRequested():
                 self._removals.add(event.remove_node_id)
+
+    def _number_batch(self, head: Head) -> None:
+        if head not in self._numbers:
+            self._numbers[head] = len(self._heads)
+            self._heads.append(head)
 
     def _check_no_op_is_retried(self) -> None:
         """Check the previous tick, whose effects are known by now."""
