@@ -54,7 +54,8 @@ class RuleChecker:
         leadership = self.leadership
         if not self._node.is_leading:
             self.leadership = None
-            process.record_step_down()
+            if leadership is not None and leadership.is_unelected:
+                process.record_single_voter_step_down()
         elif leadership is None:
             leadership = self.leadership = LeadershipRules(process)
             elections.check_right_to_lead()

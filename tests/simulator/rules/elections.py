@@ -180,8 +180,9 @@ class ElectionRules:
             self._require(
                 is_alone, "only a single voter leads without an election", process.members
             )
+            may_lack_entries = process.needs_recovery or process.has_lost_tail
+            process.needs_recovery = may_lack_entries and not process.accepts_loss
             process.has_lost_tail = process.takes_over = False
-            process.is_recovering = process.has_started_with_loss and not process.accepts_loss
             return
         if is_forced:
             self._node.world.leases.revoked_before = process.epoch

@@ -89,7 +89,8 @@ class LeadershipRules:
         self._previous_members, self._previous_number = process.members, 0
         self.committed_number = 0
         self._was_alone = self.is_alone
-        self._takes_over = process.takes_over and node.core.single_voter is None
+        self.is_unelected = node.core.single_voter is not None
+        self._takes_over = process.takes_over and not self.is_unelected
         may_lack_entries = node.directory.state.is_loss_unsettled or (
             process.takes_over and process.log_id
         )

@@ -66,7 +66,7 @@ class ObservedProcess:
         peers: The node at the other end of each open link that this process dialled.
         leader_link: The link whose `Welcome` it accepted last, while that link is open.
         match_id: The last id that it has matched with the leader's log on that link, if any.
-        is_recovering: Whether it leads as a single voter whose log may still lack entries.
+        needs_recovery: Whether its log may lack entries that it must recover as a single voter.
         trusts_disks: False in uncapped histories, whose disks may lose what they have synced.
     """
 
@@ -84,9 +84,8 @@ class ObservedProcess:
         self.known_commit_id = log.known_committed
         self.damage, self._damage_version = log.damage, 0
         has_damaged_tail = any(damage.last_id is None for damage in log.damage)
-        self.has_started_with_loss = state.is_loss_unsettled or has_damaged_tail
-        self.has_lost_tail = self.has_had_voters and self.has_started_with_loss
-        self.is_recovering = False
+        self.needs_recovery = state.is_loss_unsettled or has_damaged_tail
+        self.has_lost_tail = self.has_had_voters and self.needs_recovery
         self.peers: dict[LinkId, NodeId] = {}
         self.leader_link: LinkId | None = None
         self.match_id: EntryId | None = None
@@ -141,9 +140,8 @@ class ObservedProcess:
             case LinkClosed(link):
                 self._forget(link)
 
-    def record_step_down(self) -> None:
-        self.has_lost_tail |= self.is_recovering and self.has_had_voters
-        self.is_recovering = False
+    def record_single_voter_step_down(self) -> None:
+        self.has_lost_tail |= self.needs_recovery and self.has_had_voters
 
     def _lower_commit_id(self, last_id: EntryId) -> None:
         """Allow the commit index to fall to the end of a leader's log, which may have a loss."""
@@ -216,5 +214,5 @@ class ObservedProcess:
             case StoreTailLoss(is_resolved) if self.node.core.single_voter is None:
                 self.has_lost_tail = not is_resolved and self.has_had_voters
             case StoreTailLoss(is_resolved):
-                self.is_recovering = not is_resolved
+                self.needs_recovery = not is_resolved
                 self.accepts_loss &= not is_resolved

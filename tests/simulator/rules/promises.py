@@ -78,6 +78,10 @@ class PromiseRules:
         match effect:
             case Send(link, message):
                 self._check_message(link, message)
+                # A single voter's first report precedes its step-down, which sets the flag.
+                if isinstance(message, LogReport) and not is_leader:
+                    rule = "a node reports whether it has lost its tail"
+                    self._require(message.has_lost_tail == process.has_lost_tail, rule, message)
             case AnswerRead(has_leader=True) if process.voters:
                 is_member = process.members.get(process.node_id)
                 self._require(is_member, "only a member reports a live master", process.members)
@@ -184,8 +188,6 @@ class PromiseRules:
         process, head = self._process, message.head
         if isinstance(message, LogReport):
             self._require_durable(process.epoch)
-            rule = "a node reports whether it has lost its tail"
-            self._require(message.has_lost_tail == process.has_lost_tail, rule, message)
             is_idle = not (process.is_writing or process.is_truncating)
             self._require(is_idle, "a report waits for pending writes and truncations", message)
         if not process.trusts_disks:
