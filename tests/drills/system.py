@@ -276,10 +276,18 @@ class System:
 
         for program in only or self.programs:
             wait_until(partial(has_passed, program), f"{program.name} works")
-        with self.client() as client:
-            entries = client.read(level="master", timeout=DEADLINE_S)
-            self.ledger.observe({entry.id: entry.message for entry in entries})
+        wait_until(self._observe_log, "the log is read without a trim in between")
         return marker
+
+    def _observe_log(self) -> bool:
+        """Add the log's entries to the ledger. Return False if retention overtakes the read."""
+        with self.client() as client:
+            try:
+                for entry in client.read(level="master", timeout=DEADLINE_S):
+                    self.ledger.observe({entry.id: entry.message})
+            except replog.TrimmedError:
+                return False
+        return True
 
     def explain(self) -> str:
         parts = [f"{machine.name} is {machine.url}" for machine in self.machines]
