@@ -359,6 +359,21 @@ def test_single_voter_that_leads_again_remembers_a_loss_that_a_peer_revealed(com
     assert bool(node.append().of(do.Persist)) is appends
 
 
+def test_single_voter_that_leads_again_recovers_a_tail_that_it_lost_in_between() -> None:
+    node = LoneNode("b", "ac", owner="b").boot(connects="")
+    node.connect("c", epoch=7)
+    node.find_damage(2, None)
+    node.tick(600)
+    assert node.core.role is RaftRole.LEADER
+    assert not node.append().of(do.Persist)
+
+
+def test_deposed_leader_that_never_had_a_membership_reports_no_lost_tail() -> None:
+    node = single_voter(disk={"has_lost_tail": True})
+    [vote] = node.receive("c", VoteRequest(9, "c", AHEAD._replace(epoch=8), False)).of(VoteResponse)
+    assert not vote.has_lost_tail
+
+
 def test_single_voter_that_leads_again_does_not_repeat_a_finished_recovery() -> None:
     node = LoneNode("b", "ac", owner="b", has_lost_tail=True).boot()
     node.report("ac")
