@@ -216,7 +216,11 @@ class Checker:
         """Whether a disk holds every committed entry that was not trimmed."""
         view = self.nodes[name].view
         has_end = view.ends.get(self.committed_id) == self.committed_hashes[self.committed_id]
-        return has_end and view.missing_id <= self.trimmed_id
+        return has_end and self.holds_log_start(name)
+
+    def holds_log_start(self, name: str) -> bool:
+        """Whether a disk lacks only entries whose trim is committed. A request may get lost."""
+        return self.nodes[name].view.missing_id < max(self.committed_first_id, 1)
 
     def _holds_committed_prefix(self, record: NodeRecord) -> bool:
         return (
