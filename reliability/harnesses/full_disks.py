@@ -234,7 +234,8 @@ class FullDisks:
 
     def _is_refused(self) -> bool:
         """Append more than a page, and return whether it was refused for the right reason."""
-        self.client.append([self._probe() + 8_000 * "x"], w=1, timeout=0)
+        # A timeout of 0 would wait for the commit, which full secondaries may never allow.
+        self.client.append([self._probe() + 8_000 * "x"], w=1, timeout=0.5)
         assert self.client.last_response is not None, self.cluster.explain()
         status, body, headers = self.client.last_response
         if status == 200:
