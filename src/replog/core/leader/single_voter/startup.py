@@ -260,7 +260,7 @@ class SingleVoter:
 
     @property
     def has_lost_tail(self) -> bool:
-        """Whether this log may lack entries, as node.json says until the recovery has finished."""
+        """Whether node.json records a lost tail, which it does until the recovery has finished."""
         return self._is_tail_loss_stored
 
     @property
