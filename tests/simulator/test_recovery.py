@@ -772,3 +772,26 @@ def test_replacement_is_incomplete_while_its_master_recovers_lost_entries() -> N
     wait_until(world, lambda: replaced.core.state.visible_id >= 2)
     assert replaced.completeness.incomplete_log() is not None
     recover_without_an_operator(world)
+
+
+def test_first_master_leads_again_if_it_dies_before_its_new_epoch_is_durable() -> None:
+    """The secondaries dial it before there is a membership, and so hear of that epoch."""
+    world = World(FastRandom(0), quiet_profile(has_failover=True))
+    master = world.master
+    world.network.sever("n1", "n2")
+    start_nodes(world, world.nodes)
+    wait_until(world, lambda: all(node.core.remotes for node in world.nodes))
+    assert isinstance(append(world, "all"), Stored)
+    world.faults.kill(master)
+    world.start(master)
+    master.writer.hangs_until = world.clock.now + seconds(60.0)
+    remotes = [node.core.remotes[0] for node in world.secondaries]
+    wait_until(world, lambda: master.core.epoch == 2)
+    for node in world.secondaries:
+        world.network.cut(master, node)
+    wait_until(world, lambda: all(one.hello and one.hello.epoch == 2 for one in remotes))
+    world.run_for(seconds(0.1))
+    world.faults.kill(master)
+    world.start(master)
+    wait_until(world, lambda: world.is_serving)
+    assert isinstance(append(world, "all"), Stored)
