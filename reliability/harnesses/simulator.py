@@ -2,7 +2,7 @@
 
 PURE.
 
-Each case runs 100 seeds in one mode. Every sixth seed may destroy the last copy, and checks only
+Each case runs 100 seeds in one mode. Every third seed may destroy the last copy, and checks only
 safety.
 """
 

@@ -378,6 +378,10 @@ HANDLERS: dict[str, Callable[[World, SimNode], None]] = {
     "ignore syncs": uncapped_faults.ignore_syncs,
     "lose writes": uncapped_faults.lose_writes,
     "wipe any": uncapped_faults.wipe,
+    "restart with a loss": uncapped_faults.restart_with_loss,
+    "corrupt the tail while running": uncapped_faults.corrupt_running_tail,
+    "lose the first membership": uncapped_faults.lose_first_membership,
+    "promote any node": uncapped_faults.promote,
     "force an election": uncapped_faults.force_election,
     "lose committed entries": uncapped_faults.lose_committed_entries,
 }

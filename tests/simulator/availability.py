@@ -35,6 +35,7 @@ ELECTION_TIME_MAX = seconds(3.0)
 """How long an election may take once the master is known to be lost, including a split vote."""
 RECOVERY_TIME_MAX = seconds(30.0)
 RETRY_INTERVAL = seconds(0.1)
+MASTER_FAULTS = ("kill", "kill", "isolate", "isolate", "hang disk", "fill disk")
 MINORITY_FAULTS = ("kill", "suspend", "hang disk", "fill disk", "partition one way", "isolate")
 
 
@@ -57,7 +58,10 @@ def _has_majority_without(world: World, down: list[SimNode]) -> bool:
     if world.membership.committed is None or world.membership.is_moving:
         return False
     up = {n.node_id for n in world.membership.nodes if n not in down and _is_intact(world, n)}
-    return all(2 * len(up & voters) > len(voters) for voters in world.membership.possible_voters)
+    # In the worst case, the nodes that are not up get a vote, and no others do.
+    others = {node.node_id for node in world.nodes} - up
+    voter_sets = world.membership.possible_voters
+    return all(2 * len(up & voters) > len(voters | others) for voters in voter_sets)
 
 
 def _is_intact(world: World, node: SimNode) -> bool:
@@ -84,7 +88,7 @@ def check_availability(world: World) -> None:
             node.reader.hangs_until = 0
     world.is_operator_watching = False
     world.run_for(seconds(2.5))  # The longest pause between two dials is 2 s.
-    _check_prompt_responses(world, world.membership.voters)
+    _check_prompt_responses(world, world.membership.voters, "in a healthy cluster")
     followers = [node for node in world.membership.voters if node is not world.master]
     minority = world.random.sample(followers, len(followers) // 2)
     if not minority:
@@ -95,14 +99,15 @@ def check_availability(world: World) -> None:
     last_check(world, minority)
 
 
-def _check_prompt_responses(world: World, nodes: list[SimNode]) -> None:
+def _check_prompt_responses(world: World, nodes: list[SimNode], circumstance: str) -> None:
     """Check that no request waits for a timer, which would hide a message that was never sent."""
     clients, checker = world.clients, world.checker
 
     def require_soon(condition: Callable[[], object], problem: str) -> None:
-        _require(world, world.clock.wait_for(condition, within=COMMIT_TIME_MAX), problem)
+        is_met = world.clock.wait_for(condition, within=COMMIT_TIME_MAX)
+        _require(world, is_met, f"{problem} {circumstance}")
 
-    _require_append(world, COMMIT_TIME_MAX, "in a healthy cluster")
+    _require_append(world, COMMIT_TIME_MAX, circumstance)
     records = [checker.nodes[node.name] for node in nodes]
     require_soon(
         lambda: all(one.visible_id == checker.committed_id for one in records),
@@ -145,10 +150,11 @@ def _check_disturbed_minority(world: World, minority: list[SimNode]) -> None:
                     world.network.pause(node.name, other.name)
     world.clock.after(duration, world.kept_down.clear)
     world.clock.after(duration, world.end_outages)
+    majority = [node for node in world.membership.voters if node not in minority]
     is_idle, end = random.random() < 0.3, world.clock.now + duration + seconds(2.5)
     while world.clock.now < end:
         world.run_for(end - world.clock.now if is_idle else seconds(1.0))
-        _require_append(world, COMMIT_TIME_MAX, "while a minority is disturbed")
+        _check_prompt_responses(world, majority, "while a minority is disturbed")
     _require(world, master.is_leading and master.core.epoch == epoch, "a minority deposed a master")
 
 
@@ -179,38 +185,50 @@ def _check_failover(world: World, minority: list[SimNode]) -> None:
     world.network.resume()
     _keep_down(world, down)
     master, timeout = world.master, seconds(1.2 * max(world.election_timeouts_s.values()))
-    if world.random.random() < 0.5:
+    fault = world.random.choice(MASTER_FAULTS)
+    if fault == "kill":
         world.kept_down.add(master)
         world.faults.kill(master)
         timeout = 0  # The others know at once, because they cannot connect to it.
-    else:
+    elif fault == "isolate":
         isolate_master(world, master)
-    world.count("availability: failover")
+    else:  # The master must notice that its disk has failed, and hand over.
+        timeout *= 2
+        master.disk.is_full = fault == "fill disk"
+        master.writer.hangs_until = 0 if master.disk.is_full else world.clock.now + 10 * timeout
+    world.count(f"availability: {fault} master")
     for node in world.membership.nodes:
         if node.is_following:
             _keep_asking_for_votes(node)
     _require_append(world, timeout + ELECTION_TIME_MAX, "after the loss of the master")
-    world.run_for(timeout // 3)  # An isolated master must step down.
+    if fault == "isolate":
+        world.run_for(timeout // 3)  # It must step down.
 
 
 def _check_removal(world: World, minority: list[SimNode]) -> None:
-    """Remove a healthy voter while a minority is down, which must not cost the majority."""
+    """Remove a voter while a minority is down, which must not cost the majority. Add it again."""
     world.count("availability: removal")
     world.kept_down.update(minority)
     for node in minority:
         world.faults.kill(node)
     world.run_for(COMMIT_TIME_MAX)
-    master, voters = world.master, world.membership.voters
-    leaving = next(node for node in voters if node is not master and node not in minority)
+    master, membership = world.master, world.membership
+    leaving = world.random.choice([node for node in membership.voters if node is not master])
+    append = world.clients.append(concern="all")
+    world.run_for(COMMIT_TIME_MAX)
     master.deliver(MemberChangeRequested(remove_node_id=leaving.node_id))
     world.run_for(seconds(0.5))
     _require_append(world, COMMIT_TIME_MAX, "after a removal was requested")
+    if minority == [leaving]:
+        _require(world, append.outcome, "an append with w=all waits for a removed node")
     world.kept_down.clear()
     world.end_outages()
-    is_removed = world.clock.wait_for(
-        lambda: leaving not in world.membership.nodes, within=seconds(5.0)
-    )
+    is_removed = world.clock.wait_for(lambda: leaving not in membership.nodes, within=seconds(5.0))
     _require(world, is_removed, f"{leaving.name} is not removed")
+    world.run_for(COMMIT_TIME_MAX)
+    master.deliver(MemberChangeRequested(add_peer_url=leaving.url))
+    is_promoted = world.clock.wait_for(lambda: leaving in membership.voters, within=seconds(8.0))
+    _require(world, is_promoted, f"{leaving.name} does not get its vote back")
 
 
 def _keep_asking_for_votes(node: SimNode) -> None:

@@ -1,4 +1,4 @@
-"""The faults of election histories.
+"""The faults of election histories, and the targeted faults that recovery histories also have.
 
 PURE.
 
@@ -12,10 +12,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from replog.core.effects import Effect, Persist, Send, StoreEpoch
+from replog.core.effects import Effect, Persist, PersistBatches, Send, StoreEpoch, TruncateLog
 from replog.core.events import LeaderTransferRequested, LinkOpened, Received
 from replog.core.messages import (
     CaughtUp,
+    Fetch,
     LeaderCheck,
     LogReport,
     StreamStart,
@@ -27,6 +28,7 @@ from replog.core.messages import (
 from replog.core.types import LogRecency
 from tests.simulator.actions import trim
 from tests.simulator.clock import seconds
+from tests.simulator.uncapped_faults import wipe
 
 if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
@@ -85,6 +87,12 @@ def _trigger(effect: Effect) -> str | None:
             return "report"
         case Send(_, StreamStart()):
             return "rejoin"
+        case Send(_, Fetch()):
+            return "fetch"
+        case PersistBatches():
+            return "batch"
+        case TruncateLog():
+            return "truncation"
         case Persist(messages=(), members=members):
             return "membership" if members else "no-op"
     return None
@@ -136,12 +144,20 @@ def interrupt_write(world: World, node: SimNode) -> None:
     if world.random.random() < 0.5:
         world.clock.after(duration, partial(_act_unless_over, fill_disk, world, node))
     world.clients.append(concern="majority")
-    world.clock.after(seconds(0.02), partial(_act_unless_over, cut_off, world, node))
+    # If no node can reach another one, no successor is elected meanwhile.
+    for one in world.nodes if world.random.random() < 0.3 else [node]:
+        world.clock.after(seconds(0.02), partial(_act_unless_over, cut_off, world, one))
 
 
 def hang_disk_and_reconnect(world: World, node: SimNode) -> None:
     hang_disk(world, node)
-    world.network.cut(node, world.random.choice(_others(world, node)))
+    other = world.random.choice(_others(world, node)) if node is world.master else world.master
+    world.network.cut(node, other)
+
+
+def fail_reads(world: World, node: SimNode) -> None:
+    if "fail reads" in world.profile.actions:
+        world.faults.fail_reads(node)
 
 
 def hang_other_disks(world: World, node: SimNode) -> None:
@@ -161,6 +177,12 @@ def cut_off(world: World, node: SimNode) -> None:
         world.network.pause_for(duration, node.name, other.name)
         world.network.pause_for(duration, other.name, node.name)
     world.clients.append(concern="majority", entries=3, node=node)
+
+
+def wipe_and_cut_off(world: World, node: SimNode) -> None:
+    """Let an empty node wait, so that a master may dial it before it reaches any other node."""
+    cut_off(world, node)
+    wipe(world, node)
 
 
 def lose_all_tails_soon(world: World, node: SimNode) -> None:
@@ -185,7 +207,7 @@ def start_rival_campaigns(world: World, _: SimNode) -> None:
 def send_requests(world: World, node: SimNode) -> None:
     """Ask for what a master must not do too early: reads, a trim or a membership change."""
     random = world.random
-    for reader in random.sample(world.nodes, 3):
+    for reader in random.sample(world.nodes, random.randint(1, len(world.nodes))):
         world.clients.read(reader, is_linearizable=True, timeout=300)
     match random.randrange(6):
         case 0:
@@ -233,11 +255,13 @@ TARGETED_FAULTS = (
     hang_other_disks,
     cut_off,
     fill_disk,
+    fail_reads,
     interrupt_write,
     lose_all_tails_soon,
 )
 HANDLERS = {
     "cut off": cut_off,
+    "wipe and cut off": wipe_and_cut_off,
     "delay messages": delay_messages,
     "hang disk": hang_disk,
     "interrupt a write": interrupt_write,

@@ -12,7 +12,12 @@ from replog.core.effects import Stored
 from tests.simulator import actions, availability, election_faults
 from tests.simulator.clock import UNITS_PER_SECOND, seconds
 from tests.simulator.faults import BLOCK_BYTES
-from tests.simulator.profile import SINGLE_VOTER_ACTIONS, draw_profile, focus_on_elections
+from tests.simulator.profile import (
+    SINGLE_VOTER_ACTIONS,
+    draw_profile,
+    focus_on_elections,
+    focus_on_recovery,
+)
 from tests.simulator.reader_threads import read_lines
 from tests.simulator.requests import Append, Read
 from tests.simulator.rng import FastRandom
@@ -32,6 +37,8 @@ FAST_ELECTION_SEEDS = ELECTION_SEEDS[:32]
 """The election histories that `make test` runs."""
 UNCAPPED_SEEDS = range(5, 2**63, 6)
 """In every sixth history, faults may destroy the last copy of an entry."""
+RECOVERY_SEEDS = range(2, 2**63, 6)
+"""Another sixth are recovery histories, which are uncapped too."""
 HANDLERS = actions.HANDLERS | election_faults.HANDLERS
 
 
@@ -62,12 +69,15 @@ def run(
             the command that replays the history.
     """
     random, is_default = FastRandom(seed), steps is None and focus is None
-    is_capped = not (is_uncapped or (is_default and seed in UNCAPPED_SEEDS))
+    is_recovery_seed = is_default and seed in RECOVERY_SEEDS
+    is_capped = not (is_uncapped or is_recovery_seed or (is_default and seed in UNCAPPED_SEEDS))
     profile = draw_profile(
         random, has_failover=has_failover, steps=steps, focus=focus, is_capped=is_capped
     )
     is_election_seed = seed in ELECTION_SEEDS if is_capped else random.random() < 0.5
-    if has_failover and is_default and is_election_seed:
+    if is_recovery_seed:
+        profile = focus_on_recovery(random, profile)
+    elif has_failover and is_default and is_election_seed:
         profile = focus_on_elections(random, profile)
     elif has_failover and not profile.starts_after_bootstrap and focus is None:
         profile = replace(profile, actions=profile.actions | SINGLE_VOTER_ACTIONS)

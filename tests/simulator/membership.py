@@ -73,10 +73,9 @@ class Membership:
 
     @property
     def possible_voters(self) -> list[frozenset[NodeId]]:
-        """The voters of the committed membership, of each later one, and after all promotions."""
+        """The voters of the committed membership, and of each later one."""
         number = self.committed.sequence_number
-        later = [one.voters for one in self._appended if one and one.sequence_number >= number]
-        return [*later, frozenset(node.node_id for node in self._world.nodes)]
+        return [one.voters for one in self._appended if one and one.sequence_number >= number]
 
     @property
     def dropped_founders(self) -> list[str]:

@@ -86,6 +86,7 @@ class Network:
         corrupts: The number of batches still to be delivered with a flipped bit.
         duplicates: The number of messages still to be delivered twice.
         replay_rate: How often an earlier message of the same type precedes one that is sent.
+        distortion_rate: How often a vote is changed into one that could follow rare losses.
         latency: The bounds of a message's delay, in clock units.
         counts: How often each event occurred, for the coverage assertions.
     """
@@ -99,7 +100,7 @@ class Network:
         self.latency = (1, 50)
         self.corrupts = 0
         self.duplicates = 0
-        self.replay_rate = 0.0
+        self.replay_rate = self.distortion_rate = 0.0
         self._granted_votes: dict[str, list[Message]] = {}
         self.counts: dict[str, int] = {}
 
@@ -132,7 +133,7 @@ class Network:
         """Send a message from `end`. It is silently dropped if the connection has ended."""
         assert end.peer is not None
         if end.is_open:
-            message = self._maybe_corrupt(message)
+            message = self._maybe_distort(self._maybe_corrupt(message))
             self._maybe_replay(end, message)
             self._enqueue(end.peer, message)
             self._maybe_duplicate(end, message)
@@ -323,6 +324,17 @@ class Network:
             self._enqueue(end.peer, self._random.choice(earlier[-4:]))
         if not is_vote or message.is_granted:
             earlier.append(message)
+
+    def _maybe_distort(self, message: Message) -> Message:
+        """Sometimes let a voter claim that it has lost its tail and has another membership."""
+        if not (self.distortion_rate and isinstance(message, VoteResponse)):
+            return message
+        if self._random.random() >= self.distortion_rate:
+            return message
+        self.count("distorted vote")
+        voters = message.voters
+        voters = self._random.choice((voters, voters[1:], (*voters, "former"), (*voters, "former")))
+        return replace(message, has_lost_tail=True, voters=voters)
 
     def _maybe_corrupt(self, message: Message) -> Message:
         """Sometimes flip a bit in a batch, like an error that the TCP checksum misses."""

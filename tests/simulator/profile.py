@@ -129,6 +129,8 @@ ELECTION_LOSSES = {
 UNCAPPED_ELECTION_LOSSES = {
     "lose any tail": 2.0,
     "corrupt any file": 1.0,
+    "corrupt the tail while running": 2.0,
+    "wipe and cut off": 1.0,
     "force an election": 3.0,
     "lose committed entries": 2.0,
 }
@@ -142,7 +144,34 @@ SINGLE_VOTER_ACTIONS = {
 }
 """The weights that differ in histories that delay the bootstrap, and so keep a single voter."""
 
-FAULT_TRIGGERS = ("epoch", "vote", "transfer", "no-op", "report", "rejoin", "membership")
+RECOVERY_ACTIONS = {
+    "append": 10.0,
+    "burst": 2.0,
+    "read": 2.0,
+    "trim": 1.0,
+    "acquire a lease": 0.5,
+    "end all outages": 6.0,
+    "kill": 2.0,
+    "lose power in a sync": 1.0,
+    "pause": 3.0,
+    "hang reads": 0.5,
+    "corrupt any file": 0.5,
+    "wipe any": 0.5,
+    "fail reads": 0.5,
+    "corrupt the tail while running": 2.0,
+    "lose the first membership": 1.0,
+    "restart with a loss": 6.0,
+    "promote any node": 3.0,
+}
+"""The weights in recovery histories."""
+
+FAULT_TRIGGERS = {
+    **dict.fromkeys(("epoch", "vote", "transfer", "no-op", "report", "rejoin", "membership"), 0.4),
+    "batch": 0.1,
+    "fetch": 0.6,
+    "truncation": 0.6,
+}
+"""The steps that a targeted fault may follow, each with the highest probability of one."""
 
 REQUIRED_ACTIONS = frozenset(
     {"append", "read", "restart", "resume", "free disk", "end all outages"}
@@ -185,6 +214,7 @@ class Profile:
         is_capped: Whether faults spare the last copy, so that all guarantees hold.
         targeted_fault_rates: For each kind of step, the probability that a fault follows at once.
         replay_rate: The probability that an old vote or confirmation precedes a new one.
+        distortion_rate: The probability that a vote claims a lost tail and other voters.
     """
 
     has_failover: bool
@@ -216,10 +246,8 @@ class Profile:
     is_capped: bool
     targeted_fault_rates: dict[str, float] = field(default_factory=dict)
     replay_rate: float = 0.0
-
-    @property
-    def is_election_history(self) -> bool:
-        return bool(self.targeted_fault_rates)
+    distortion_rate: float = 0.0
+    is_election_history: bool = False
 
 
 def draw_profile(
@@ -293,18 +321,39 @@ def focus_on_elections(random: Random, profile: Profile) -> Profile:
         profile,
         spares=min(random.choice((1, 1, 2)), NODES_MAX - 1 - profile.secondaries),
         starts_after_bootstrap=random.random() < 0.8,
-        election_timeouts_s=(1.6,),
+        election_timeouts_s=(1.6, 4.0) if random.random() < 0.15 else (1.6,),
         steps=random.randint(*STEPS_LONG),
         actions={name: weight * random.choice((0.5, 1.0, 2.0)) for name, weight in weights.items()},
         gap=(0, random.choice((500, 3000))),
         tick=TICK_RANGES[1],
         restart=(10, random.choice((300, seconds(1.0)))),
         segment_bytes_max=random.choice((700, 1500)),
-        targeted_fault_rates={
-            trigger: random.choice((0.0, 0.1, 0.4)) for trigger in FAULT_TRIGGERS
-        },
+        is_election_history=True,
+        targeted_fault_rates=_draw_fault_rates(random),
         replay_rate=random.choice((0.0, 0.5, 0.5)),
+        distortion_rate=0.0 if profile.is_capped else random.choice((0.0, 0.5)),
     )
+
+
+def focus_on_recovery(random: Random, profile: Profile) -> Profile:
+    """Return a variant of `profile` in which a single voter often loses entries or is replaced."""
+    omitted = random.choice(("promote any node", "lose the first membership"))
+    weights = [(name, weight) for name, weight in RECOVERY_ACTIONS.items() if name != omitted]
+    return replace(
+        profile,
+        spares=0,
+        starts_after_bootstrap=False,
+        steps=random.randint(*STEPS_LONG),
+        actions={name: weight * random.choice((0.5, 1.0, 2.0)) for name, weight in weights},
+        gap=(0, random.choice((500, 3000))),
+        tick=TICK_RANGES[1],
+        restart=(10, random.choice((300, seconds(1.0)))),
+        targeted_fault_rates=_draw_fault_rates(random),
+    )
+
+
+def _draw_fault_rates(random: Random) -> dict[str, float]:
+    return {name: rate * random.choice((0.0, 0.25, 1.0)) for name, rate in FAULT_TRIGGERS.items()}
 
 
 def quiet_profile(*, has_failover: bool) -> Profile:

@@ -39,7 +39,11 @@ class SimReader:
         self._node = node
         self._log = log
         self._reads = LogReads(log)
-        self.hangs_until = 0
+        self.hangs_until = self._pending_reads = 0
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._pending_reads
 
     @property
     def hangs(self) -> bool:
@@ -50,12 +54,14 @@ class SimReader:
         world = self._node.world
         if isinstance(effect, AnswerFetch | SendBatches):
             effect = structs.replace(effect, size_max=min(effect.size_max, world.profile.window))
+        self._pending_reads += 1
         self._node.after(world.read_time(), partial(self._read, effect))
 
     def _read(self, effect: ReadEffect) -> None:
         node = self._node
         if isinstance(effect, SendBatches):
             if not node.links[effect.link].end.is_open:
+                self._finish(list)
                 return
             is_cached = node.world.random.random() < 0.5  # These short logs never fill the cache.
             if not is_cached and node.world.profile.evicts_cache:
@@ -70,6 +76,7 @@ class SimReader:
 
     def _finish(self, finish: Callable[[], list[ReadOutput]]) -> None:
         node = self._node
+        self._pending_reads -= 1
         for output in finish():
             match output:
                 case BatchesRead(request, message):

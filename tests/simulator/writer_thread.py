@@ -67,11 +67,11 @@ class SimWriter:
         self._has_failed = False
         self._trailers_before: set[bytes] = set()
         """The batches on the disk before the latest truncation."""
-        self.hangs_until = 0
+        self.hangs_until, self._retries_at = 0, -1
 
     @property
     def is_idle(self) -> bool:
-        return not self._jobs
+        return not self._jobs and self._world.clock.now > self._retries_at
 
     def _enqueue(self, job: Job) -> None:
         self._jobs.append(job)
@@ -156,6 +156,7 @@ class SimWriter:
                     RETRY_INTERVAL if step.retry_after_s is None else seconds(step.retry_after_s)
                 )
                 world.count("disk job retried later")
+                self._retries_at = max(self._retries_at, world.clock.now + delay)
                 node.after(delay, partial(self._enqueue, self._steps(step.retry_later)))
             if step.must_wait:
                 yield RETRY_INTERVAL

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from replog.core.leader.held_responses import HeldResponses
 from replog.core.leader.leader import Leader
+from replog.core.leader.progress import Peer
 from replog.core.leader.reads import LeaderReads
 from replog.core.raft import Raft
 from replog.node.startup import bootstrap
@@ -54,11 +55,14 @@ BROKEN_RULES = {
     "return a read index before the first commit": edit(
         LeaderReads, "handle_read_index", "not self._leader.knows_commit_index", "False"
     ),
+    "wait for a read that a closed link has abandoned": edit(
+        Peer, "restart_matching", "self.is_sending = False", "pass"
+    ),
     "never abort a transfer": edit(
         Leader, "_continue_transfer", "self._transfer_deadline = None", "pass"
     ),
 }
-"""At least one bug for each module of `rules`, and for `availability`."""
+"""At least one bug for each module of `rules` that applies to voters, and for `availability`."""
 
 BUGS = (
     *(

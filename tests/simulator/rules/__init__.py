@@ -10,6 +10,8 @@ its role, and whether it leads without an election.
     promises     what a process must store, keep across a restart, and not yet trim
     elections    votes, campaigns and the right to lead
     leadership   commits, leases, membership changes, transfers and check quorum
+    progress     what a process must have done by the time that its disk is idle
+    single_voter the epochs and the recovery of a leader that was not elected
     reads        the confirmations that linearizable reads, lag and final refusals need
 """
 
@@ -22,8 +24,10 @@ from replog.core.events import Event, Ticked
 from tests.simulator.rules.elections import ElectionRules
 from tests.simulator.rules.leadership import LeadershipRules
 from tests.simulator.rules.process import ObservedProcess
+from tests.simulator.rules.progress import ProgressRules
 from tests.simulator.rules.promises import PromiseRules
 from tests.simulator.rules.reads import ReadRules
+from tests.simulator.rules.single_voter import SingleVoterRules
 
 if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
@@ -38,7 +42,9 @@ class RuleChecker:
         self._promises = PromiseRules(process)
         self._elections = ElectionRules(process)
         self._reads = ReadRules(process)
+        self._progress = ProgressRules(process)
         self.leadership: LeadershipRules | None = None
+        self._single_voter: SingleVoterRules | None = None
 
     def check_step(self, event: Event | None, effects: list[Effect]) -> None:
         """Check a step before its effects are performed. The event of the first step is None."""
@@ -50,6 +56,7 @@ class RuleChecker:
         process.observe(event)
         promises.observe(event)
         elections.observe(event)
+        self._progress.observe(event)
         # The effects of a leader's last step may still apply what it has committed.
         leadership = self.leadership
         if not self._node.is_leading:
@@ -58,7 +65,11 @@ class RuleChecker:
                 process.record_single_voter_step_down()
         elif leadership is None:
             leadership = self.leadership = LeadershipRules(process)
+            self._single_voter = SingleVoterRules(process) if leadership.is_unelected else None
             elections.check_right_to_lead()
+        single_voter = self._single_voter if self._node.core.single_voter else None
+        if single_voter is not None:
+            single_voter.observe(event)
         if self.leadership is not None:
             leadership.observe(event)
         reads.observe(event, self.leadership)
@@ -67,6 +78,20 @@ class RuleChecker:
             promises.check(effect, event, is_leader=leadership is not None)
             if leadership is not None:
                 leadership.check(effect)
+            if single_voter is not None:
+                single_voter.check(effect)
             reads.check(effect, self.leadership)
+            self._progress.record(effect)
             process.record(effect)
         elections.check_reaction(event)
+        if single_voter is not None:
+            single_voter.check_reaction()
+
+    def check_idle(self) -> None:
+        """Check a process that has no write or read in flight, and is not stopping."""
+        self._progress.check_idle(self.leadership)
+        if self.leadership is None:
+            self._elections.check_idle()
+        else:
+            self.leadership.check_idle()
+            self._reads.check_idle()

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from replog.core.effects import Effect, Send, StoreEpoch
-from replog.core.events import Event, Received
+from replog.core.events import DialFailed, Event, Received, Ticked
 from replog.core.messages import (
     Heartbeat,
     Hello,
@@ -22,7 +22,7 @@ from replog.core.messages import (
     VoteResponse,
     Welcome,
 )
-from replog.core.raft import FAST_ELECTION_TIMEOUT_S, RaftRole
+from replog.core.raft import FAST_ELECTION_TIMEOUT_S, PROCESS_PAUSE_THRESHOLD, RaftRole
 from replog.core.types import TAKE_OVER_EPOCH_STEP, NodeId, ticks
 from tests.simulator.rules.process import ObservedProcess
 
@@ -43,9 +43,17 @@ class ElectionRules:
         self._grants: defaultdict[tuple[int, bool], dict[NodeId, VoteResponse]] = defaultdict(dict)
         """The votes that this process has received, by epoch and by whether they are pre-votes."""
 
+        self._active_at = self._idle_at = process.now
+        """When this process last had a reason to restart its election timer."""
+
     def observe(self, event: Event | None) -> None:
+        process = self._process
         if type(event) is not Received:
+            if self._node.is_leading or type(event) not in (Ticked, DialFailed):
+                self._active_at = process.now
             return
+        if type(event.message) is not Heartbeat or event.link in process.welcomed_epochs:
+            self._active_at = process.now
         self._sender = self._process.peers.get(event.link)
         match event.message:
             case Welcome():
@@ -56,9 +64,12 @@ class ElectionRules:
     def check(self, effect: Effect, event: Event | None) -> None:
         match effect:
             case Send(_, VoteRequest() as request):
+                self._active_at = self._process.now
                 self._check_campaign(request)
             case Send(_, VoteResponse(is_granted=True) as vote):
                 self._check_grant(vote, event)
+            case Send(_, VoteResponse(is_pre_vote=True)):
+                self._check_rejected_pre_vote(event.message)
             case Send(_, Refusal(RefusalKind.STALE_EPOCH)) if self._node.is_following:
                 process = self._process
                 is_stale = event.message.epoch < process.epoch or not process.has_had_voters
@@ -99,6 +110,36 @@ class ElectionRules:
             self._require(is_current or process.takes_over, rule, process.members, vote)
             rule = "a node reports whether it has lost its tail"
             self._require(vote.has_lost_tail == process.has_lost_tail, rule, vote)
+
+    def _check_rejected_pre_vote(self, request: VoteRequest) -> None:
+        process = self._process
+        has_leader = (
+            self._node.is_leading or process.accepted_links & process.welcomed_epochs.keys()
+        )
+        is_free = request.epoch > process.epoch and not process.pending_epoch_writes
+        may_object = has_leader or process.has_lost_tail or not self._deserves_vote(request)
+        rule = "a node without a leader grants a pre-vote to a log that is at least as recent"
+        self._require(may_object or not is_free, rule, request)
+
+    def check_idle(self) -> None:
+        """Check that a node without a leader does not stay passive past its election timeout."""
+        process = self._process
+        if process.now - self._idle_at >= PROCESS_PAUSE_THRESHOLD:  # It was busy or suspended.
+            self._active_at = process.now
+        self._idle_at = process.now
+        if self._node.core.role is RaftRole.CANDIDATE:
+            votes = self._votes(process.epoch, is_pre_vote=False)
+            rule = "a candidate with a majority leads"
+            self._require(not self._has_intact_majority(votes), rule, votes)
+        elif process.now - self._active_at > 2 * self._timeout:
+            damage = process.damage[0] if process.damage else None
+            is_corrupt_tail = damage and damage.last_id is None and not damage.is_read_error
+            self._require(not is_corrupt_tail, "a node without a leader truncates its corrupt tail")
+            is_eligible = process.node_id in process.voters and self._may_vote
+            is_intact = not (damage or process.has_lost_tail)
+            reachable = process.voters.intersection(process.peers.values()) - {process.node_id}
+            rule = "a voter without a leader campaigns"
+            self._require(not (is_eligible and is_intact and reachable), rule, reachable)
 
     @property
     def _has_live_leader(self) -> bool:
@@ -180,8 +221,8 @@ class ElectionRules:
             self._require(
                 is_alone, "only a single voter leads without an election", process.members
             )
-            may_lack_entries = process.needs_recovery or process.has_lost_tail
-            process.needs_recovery = may_lack_entries and not process.accepts_loss
+            has_lost_tail = process.needs_recovery or process.has_lost_tail
+            process.needs_recovery = has_lost_tail and not process.accepts_loss
             process.has_lost_tail = process.takes_over = False
             return
         if is_forced:

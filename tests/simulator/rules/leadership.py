@@ -35,7 +35,11 @@ from replog.core.events import (
     Ticked,
     Written,
 )
-from replog.core.leader.leader import DISK_RETRY_AFTER, LEADER_TRANSFER_TIMEOUT
+from replog.core.leader.leader import (
+    DISK_RETRY_AFTER,
+    LEADER_TRANSFER_COMMIT_WAIT_MAX,
+    LEADER_TRANSFER_TIMEOUT,
+)
 from replog.core.membership import Members
 from replog.core.messages import (
     Acknowledgement,
@@ -47,6 +51,7 @@ from replog.core.messages import (
     Message,
     StreamStart,
     TimeoutNow,
+    Truncate,
 )
 from replog.core.timeouts import derive_timeouts
 from replog.core.types import Head, NodeId
@@ -61,15 +66,17 @@ class Stream:
         required_number: If the follower has lost its tail, the batch that it must store before it
             counts again.
         required_id: The leader's last id when the follower reported its log.
-        is_intact: Whether that report listed no damage.
     """
 
-    report_number: int
+    report: LogReport
     required_number: int | None = None
     required_id: int = 0
-    is_intact: bool = True
     sent: Head | None = None
     stored: Head | None = None
+
+    @property
+    def is_intact(self) -> bool:
+        return not self.report.damage
 
 
 class LeadershipRules:
@@ -91,12 +98,6 @@ class LeadershipRules:
         self._was_alone = self.is_alone
         self.is_unelected = node.core.single_voter is not None
         self._takes_over = process.takes_over and not self.is_unelected
-        may_lack_entries = node.directory.state.is_loss_unsettled or (
-            process.takes_over and process.log_id
-        )
-        needs_reports = may_lack_entries and not (process.accepts_loss or process.members)
-        self._unreported_urls = set(node.seed_urls if needs_reports else ())
-        """The secondaries that may hold entries which this single voter lacks."""
         self._committed_voters: frozenset[NodeId] = frozenset()
         self._heads = [process.head]
         self._numbers: dict[Head, int] = {}
@@ -107,8 +108,10 @@ class LeadershipRules:
         self._lease_numbers: dict[str, int] = {}
         """The batch that first stored the lease of each holder."""
         self.started_at = self._quorum_heard_at = self._transfer_ends_at = process.now
-        self._grown_at = self._retry_at = self._ticked_at = process.now
+        self._grown_at = self._retry_at = self._ticked_at = self._acknowledged_at = process.now
         self._transferee: NodeId | None = None
+        self._is_transfer_pending = False
+        """Whether a transfer was requested, and no `TimeoutNow` has been sent since."""
         self._count_copies()
 
     def _use_members(self, members: Members | None, batch_number: int) -> None:
@@ -121,6 +124,10 @@ class LeadershipRules:
         return self._was_alone or self.committed_number > 0
 
     @property
+    def committed_head(self) -> Head:
+        return self._heads[self.committed_number]
+
+    @property
     def _is_membership_committed(self) -> bool:
         return self.knows_commit_index and self.committed_number >= self._membership_number
 
@@ -131,14 +138,15 @@ class LeadershipRules:
         )
         return sorted(reached, reverse=True)[len(self.voters) // 2]
 
-    def _matched_streams(self) -> dict[NodeId, Stream]:
+    def matched_streams(self) -> dict[NodeId, Stream]:
         streams = ((node, self._streams.get(link)) for link, node in self._process.peers.items())
         return {node: stream for node, stream in streams if stream and stream.stored}
 
     def _count_copies(self) -> None:
+        self._acknowledged_at = self._process.now
         stored = {
             node: self._numbers.get(stream.stored, 0)
-            for node, stream in self._matched_streams().items()
+            for node, stream in self.matched_streams().items()
             if stream.required_number is None
         }
         number = self.majority_value(stored, own=self._own_number)
@@ -208,16 +216,14 @@ class LeadershipRules:
 
     def _start_transfer(self, transferee: NodeId | None) -> None:
         if not self.is_alone:
-            self._transferee = transferee
+            self._transferee, self._is_transfer_pending = transferee, True
             self._transfer_ends_at = self._process.now + LEADER_TRANSFER_TIMEOUT
 
     def _observe_message(self, link: LinkId, message: Message) -> None:
         stream = self._streams.get(link)
         if isinstance(message, LogReport):
-            self._unreported_urls.discard(self._process.node.links[link].end.peer.host.url)
-            if stream is None or message.sequence_number >= stream.report_number:
-                stream = self._streams[link] = Stream(message.sequence_number)
-                stream.is_intact = not message.damage
+            if stream is None or message.sequence_number >= stream.report.sequence_number:
+                stream = self._streams[link] = Stream(message)
             stream.required_number = self._own_number if message.has_lost_tail else None
             stream.required_id = self._process.head.last_id
         elif isinstance(message, LeaderCheckAck):
@@ -234,8 +240,11 @@ class LeadershipRules:
         match effect:
             case Send(link, message):
                 self._check_message(link, message)
-            case StoreCommitId(last_id) | AnswerAppend(_, Stored(last_id=last_id)):
+            case StoreCommitId(last_id):
                 self._check_commit(last_id)
+            case AnswerAppend(_, Stored() as stored):
+                self._check_commit(stored.last_id)
+                self._check_copies(stored)
             case Persist():
                 self._check_batch(effect)
             case AnswerConsumer(_, ConsumerState(holder=holder, lease=lease)):
@@ -245,14 +254,22 @@ class LeadershipRules:
                 self._require(is_committed, "a lease is granted once it is committed", effect)
 
     def _check_commit(self, last_id: int) -> None:
-        is_counted = (
-            self.knows_commit_index and last_id <= self._heads[self.committed_number].last_id
-        )
+        is_counted = self.knows_commit_index and last_id <= self.committed_head.last_id
         is_inherited = last_id <= self._checker.committed_id or (
             not self._process.trusts_disks and last_id <= self._heads[0].last_id
         )
         rule = "a commit needs a majority for a batch of the leader's epoch"
         self._require(is_counted or is_inherited or self.is_alone, rule, last_id, self._streams)
+
+    def _check_copies(self, stored: Stored) -> None:
+        holders = [
+            node
+            for node, stream in self.matched_streams().items()
+            if stream.stored.last_id >= stored.last_id
+            and (self.members is None or not self.members.nodes or self.members.get(node))
+        ]
+        rule = "a write concern counts only the members that have acknowledged"
+        self._require(stored.acks <= 1 + len(holders), rule, stored, holders)
 
     def check_committed_members(self, members: Members) -> None:
         """Check a membership that the core calls committed."""
@@ -262,8 +279,6 @@ class LeadershipRules:
     def _check_batch(self, batch: Persist) -> None:
         rule = "entries wait for the epoch's first commit"
         self._require(self.knows_commit_index or not batch.messages, rule)
-        rule = "a single voter that may lack entries waits for the report of every secondary"
-        self._require(not (batch.messages and self._unreported_urls), rule, self._unreported_urls)
         if batch.messages or batch.members:
             self._grown_at = self._process.now
             rule = "the log does not grow during a transfer"
@@ -286,6 +301,8 @@ class LeadershipRules:
             case StreamStart(after):
                 stream.sent = stream.stored = after
                 self._count_copies()
+            case Truncate() if stream:
+                self._check_truncation(message, stream)
             case CaughtUp():
                 has_entries = stream.stored and stream.stored.last_id >= stream.required_id
                 has_batches = self._numbers.get(stream.stored, 0) >= (stream.required_number or 0)
@@ -295,6 +312,12 @@ class LeadershipRules:
                 self._count_copies()
             case TimeoutNow():
                 self._check_transferee(peer, stream)
+
+    def _check_truncation(self, request: Truncate, stream: Stream) -> None:
+        report = stream.report
+        is_trimmed = report.stored_commit_id < request.log_start_id
+        rule = "a leader truncates no entry that the follower knows to be committed"
+        self._require(is_trimmed or request.to.last_id >= report.stored_commit_id, rule, report)
 
     def _check_transferee(self, peer: NodeId, stream: Stream | None) -> None:
         process = self._process
@@ -309,7 +332,19 @@ class LeadershipRules:
             self._transfer_ends_at = max(self._grown_at + LEADER_TRANSFER_TIMEOUT, process.now + 1)
         is_expected = self._transferee in (None, peer)
         self._require(is_expected, "a transfer has one transferee", self._transferee, peer)
-        self._transferee = peer
+        self._transferee, self._is_transfer_pending = peer, False
+
+    def check_idle(self) -> None:
+        """Check that a requested transfer does not wait once a voter has the whole log."""
+        started_at = self._transfer_ends_at - LEADER_TRANSFER_TIMEOUT
+        waited = self._ticked_at - started_at
+        is_due = LEADER_TRANSFER_COMMIT_WAIT_MAX < waited < LEADER_TRANSFER_TIMEOUT
+        if self._is_transfer_pending and is_due and self._acknowledged_at < self._ticked_at:
+            streams, head = self.matched_streams(), self._process.head
+            active = self.voters.intersection(self._active_nodes(self._timeouts.heartbeat_interval))
+            ready = {node for node in active if streams[node].stored == head}
+            is_ready = self._transferee in ready if self._transferee else ready
+            self._require(not is_ready, "a transfer starts once a voter has the whole log", ready)
 
     def _check_membership(self, new: Members) -> None:
         process, old = self._process, self.members or Members(0, ())
@@ -344,12 +379,13 @@ class LeadershipRules:
             is_replaced = any(one.peer_url == member.peer_url for one in new.nodes)
             is_wanted = is_replaced or member.node_id in self._removals
             self._require(is_wanted, "a removal was requested from this leader", member)
+            self._removals.discard(member.node_id)
             active = self._active_nodes(self._timeouts.suspected_after)
             has_majority = 2 * len(new.voters & {self._process.node_id, *active}) > len(new.voters)
             self._require(has_majority, "a removal leaves an active majority", new, active)
 
     def _check_promotion(self, node: NodeId, old: Members) -> None:
-        process, stream = self._process, self._matched_streams().get(node)
+        process, stream = self._process, self.matched_streams().get(node)
         self._require(not process.damage, "a leader with a damaged log adds no voter", node)
         is_active = node in self._active_nodes(self._timeouts.suspected_after)
         is_ready = is_active and stream.sent == process.head
@@ -367,5 +403,5 @@ class LeadershipRules:
     def _active_nodes(self, silence_max: int) -> list[NodeId]:
         """Return the followers with matched, intact logs that were heard from recently."""
         since = self._process.now - silence_max
-        streams = self._matched_streams().items()
+        streams = self.matched_streams().items()
         return [node for node, one in streams if one.is_intact and self._heard_at[node] >= since]

@@ -41,6 +41,7 @@ from replog.core.messages import (
     Batches,
     CommitUpdate,
     Damage,
+    Fetch,
     Heartbeat,
     Hello,
     LeaderCheck,
@@ -66,7 +67,8 @@ class ObservedProcess:
         peers: The node at the other end of each open link that this process dialled.
         leader_link: The link whose `Welcome` it accepted last, while that link is open.
         match_id: The last id that it has matched with the leader's log on that link, if any.
-        needs_recovery: Whether its log may lack entries that it must recover as a single voter.
+        needs_recovery: Whether it has a lost tail that it must recover as a single voter.
+        is_recovering: Whether it is a single voter that has suspected a loss since its last tick.
         trusts_disks: False in uncapped histories, whose disks may lose what they have synced.
     """
 
@@ -90,8 +92,9 @@ class ObservedProcess:
         self.leader_link: LinkId | None = None
         self.match_id: EntryId | None = None
         self.leader_heard_at, self.pending_epoch_writes = self.now, 0
-        self.is_writing = self.is_truncating = False
+        self.is_writing = self.is_truncating = self.is_recovering = False
         self.dialled_links: set[LinkId] = set()
+        self.accepted_links: set[LinkId] = set()
         self.welcomed_epochs: dict[LinkId, int] = {}
 
     @property
@@ -105,6 +108,10 @@ class ObservedProcess:
     def is_from_leader(self, link: LinkId) -> bool:
         return self.welcomed_epochs.get(link) == self.epoch
 
+    def is_adoption(self, fetch: Fetch) -> bool:
+        """Whether a leader asks for the batches after its log, and not for a repair."""
+        return self.node.is_leading and fetch == Fetch(self.head, None) and not self.damage
+
     def require(self, condition: object, rule: str, *details: object) -> None:
         if not condition:
             raise_violation("Raft", f"{self.node_id} broke the rule that {rule}: {details}")
@@ -117,8 +124,8 @@ class ObservedProcess:
                 self.now = now
             case Received(link, message):
                 self._observe_message(link, message)
-            case LinkOpened(link, index) if index is not None:
-                self.dialled_links.add(link)
+            case LinkOpened(link, index):
+                (self.accepted_links if index is None else self.dialled_links).add(link)
             case EpochStored():
                 self.pending_epoch_writes -= 1
             case Persisted(head):
@@ -182,6 +189,7 @@ class ObservedProcess:
 
     def _forget(self, link: LinkId) -> None:
         self.dialled_links.discard(link)
+        self.accepted_links.discard(link)
         self.peers.pop(link, None)
         if link == self.leader_link:
             self.leader_link = self.match_id = None
@@ -205,6 +213,7 @@ class ObservedProcess:
             case StoreEpoch(epoch, owner):
                 self.epoch, self.vote = epoch, owner
                 self.pending_epoch_writes += 1
+                self.needs_recovery |= effect.has_lost_tail
             case StoreCommitId(committed_id) if not self.node.is_leading:
                 self.known_commit_id = max(self.known_commit_id, committed_id)
             case StoreLogId(log_id):

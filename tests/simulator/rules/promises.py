@@ -38,6 +38,7 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.types import Head, NodeId, node_id_from_owner
+from replog.node.monitoring.status import Role
 from tests.simulator.rules.process import ObservedProcess
 
 _parse_json = lru_cache(16)(json.loads)
@@ -97,6 +98,9 @@ class PromiseRules:
                 self._require(epoch >= process.epoch, "the epoch never falls", effect)
             case StoreLogId():
                 self._require(process.log_id is None, "a log keeps its id", process.log_id, effect)
+                is_foreign = isinstance(event, Received) and isinstance(event.message, Welcome)
+                may_lead = is_foreign and process.node.role is Role.MASTER and not process.epoch
+                self._require(not may_lead, "a first master stores its successor's epoch first")
             case StoreTailLoss(is_resolved=True):
                 has_caught_up = event == Received(process.leader_link, CaughtUp(process.epoch))
                 rule = "a lost tail is recorded until the node has caught up or is elected"

@@ -78,6 +78,8 @@ class ReadRules:
         self._arrivals: dict[Hashable, Arrival] = {}
         self._linearizable_reads: set[RequestId] = set()
         self._renewals: set[RequestId] = set()
+        self._confirmations: dict[Hashable, int] = {}
+        """For each request that waits for a leader check, how many it has seen complete."""
         self._sent_at: dict[Hashable, int] = {}
         """The step at which each leader check or read index request was first sent."""
         self._confirmed_by: dict[NodeId, int] = {}
@@ -108,6 +110,8 @@ class ReadRules:
                     self._record_arrival(append.request)
         if leadership is not None:
             self._count_confirmations(leadership)
+        else:
+            self._confirmations.clear()
 
     def _record_arrival(self, request: Hashable) -> None:
         self._arrivals.setdefault(request, Arrival(self._step, self._process.checker.committed_id))
@@ -123,6 +127,8 @@ class ReadRules:
                 _raise_to(self._confirmed_by, self._process.peers[link], sent_at)
             case ReadIndexRequest():
                 self._record_arrival((link, message))
+                if link in self._process.peers and message.epoch == self._process.epoch:
+                    self._confirmations[link, message] = 0
             case ReadIndexResponse(epoch, number, index) if index is not None:
                 sent_at = self._sent_at[link, ReadIndexRequest(epoch, number)]
                 _raise_to(self._read_indexes, index, sent_at)
@@ -130,7 +136,15 @@ class ReadRules:
 
     def _count_confirmations(self, leadership: LeadershipRules) -> None:
         confirmed_at = leadership.majority_value(self._confirmed_by, own=self._step)
+        is_counted = leadership.knows_commit_index and not leadership.is_alone
+        if confirmed_at > self._confirmed_at and is_counted:
+            self._confirmations = {key: count + 1 for key, count in self._confirmations.items()}
         self._confirmed_at = max(self._confirmed_at, confirmed_at)
+
+    def check_idle(self) -> None:
+        """Check a leader. A request waits for the check in flight, and then for its own."""
+        late = [key for key, count in self._confirmations.items() if count > 2]
+        self._require(not late, "a confirmed leader responds with its read index", late)
 
     def check(self, effect: Effect, leadership: LeadershipRules | None) -> None:
         match effect:
@@ -162,8 +176,13 @@ class ReadRules:
                 self._sent_at.setdefault(LeaderCheck(epoch, number), self._step)
             case ReadIndexRequest():
                 self._sent_at.setdefault((link, message), self._step)
-            case ReadIndexResponse(epoch, number, index) if index is not None:
+            case ReadIndexResponse(epoch, number, index):
                 request = link, ReadIndexRequest(epoch, number)
+                self._confirmations.pop(request, None)
+                if index is None:
+                    return
+                rule = "a single voter has no read index while it recovers or has damage"
+                self._require(not self._may_hide_entries, rule, message)
                 self._check_confirmed(request, message, leadership)
                 is_complete = index >= self._arrivals[request].committed_id or leadership.is_alone
                 self._require(is_complete, "a read index covers every earlier commit", message)
@@ -172,9 +191,17 @@ class ReadRules:
         self._require_first_commit(answer, leadership)
         if answer.request in self._linearizable_reads:
             self._check_confirmed(answer.request, answer, leadership)
+            rule = "a single voter serves no linearizable read while it recovers or has damage"
+            self._require(not self._may_hide_entries, rule, answer)
         if not leadership.is_alone:
             rule = "a leader's lag counts from the start of its last confirmed check"
             self._require(answer.lag >= self._confirmation_age(leadership), rule, answer)
+
+    @property
+    def _may_hide_entries(self) -> bool:
+        process = self._process
+        is_single_voter = process.node.core.single_voter is not None
+        return is_single_voter and bool(process.damage or process.is_recovering)
 
     def _confirmation_age(self, leadership: LeadershipRules) -> int:
         self._count_confirmations(leadership)
