@@ -7,13 +7,13 @@ from msgspec.structs import replace
 
 from replog.core import effects as do
 from replog.core import events as ev
-from replog.core.effects import StoreLogId
+from replog.core.effects import StoreEpoch, StoreLogId
 from replog.core.membership import Member, Members
 from replog.core.messages import Batches, Heartbeat, LeaderCheck, Welcome
 from replog.core.retention import Retention
 from replog.core.types import GENESIS
 from tests.core.harness.disk import make_batch
-from tests.core.harness.lone_node import LoneNode, hello, membership, single_voter
+from tests.core.harness.lone_node import LoneNode, hello, membership, single_voter, welcome
 
 
 def remove(name: str) -> ev.MemberChangeRequested:
@@ -194,6 +194,15 @@ def test_first_leader_creates_a_log_once_a_majority_reports_that_it_has_none(log
     assert node.history.receivers(Welcome) == ("a" if log_id is None else "")
     node.deliver(ev.LinkClosed("to a", "gone"))
     assert not node.core.bootstrap_wait_reason
+
+
+@pytest.mark.parametrize("has_met_the_log", [False, True])
+def test_wiped_first_leader_stores_its_successors_epoch_before_the_log_id(has_met_the_log) -> None:
+    node = LoneNode("", log=[], log_id=None, epoch=0, owner=None, committed=0)
+    node.boot(is_initial_leader=True, seed_urls=("a", "c"), connects="c" if has_met_the_log else "")
+    node.tick(20)
+    stored = node.greet(welcome("a", 2)).of(StoreEpoch | StoreLogId)
+    assert [type(effect) for effect in stored] == [StoreEpoch, StoreLogId, StoreEpoch]
 
 
 @pytest.mark.parametrize(

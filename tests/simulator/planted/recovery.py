@@ -42,6 +42,13 @@ def keep_the_range_of_a_read_error(patch) -> None:
 
 BUGS = (
     PlantedBug(
+        "adopt the epoch that a single voter is still storing",
+        "P9",
+        edit(Raft, "_observe_peer_epoch", "if not self.voters", "if False"),
+        not_with_fixed_master=NEEDS_ELECTIONS,
+        test=f"{SCENARIOS}test_first_master_leads_again_if_it_dies_before_its_new_epoch_is_durable",
+    ),
+    PlantedBug(
         "forget the report after restoring a segment",
         "R13",
         edit(
