@@ -112,9 +112,9 @@ def wall_clock_reads(path):
 
 
 def test_only_allowlisted_modules_read_the_wall_clock():
-    found = {
-        dotted_name(path): reads for path in source_modules() if (reads := wall_clock_reads(path))
-    }
+    mention = re.compile(rf"\.(?:{'|'.join(CLOCK_NAMES)})\b|from time import")
+    paths = [path for path in source_modules() if mention.search(path.read_text())]
+    found = {dotted_name(path): reads for path in paths if (reads := wall_clock_reads(path))}
     violations = {name: reads for name, reads in found.items() if name not in MAY_READ_WALL_CLOCK}
     assert violations == {}, "use the loop's or the monotonic clock, or ticks (R11)"
     assert MAY_READ_WALL_CLOCK.keys() <= found.keys(), (
