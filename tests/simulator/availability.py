@@ -220,7 +220,8 @@ def _check_removal(world: World, minority: list[SimNode]) -> None:
     world.run_for(seconds(0.5))
     _require_append(world, COMMIT_TIME_MAX, "after a removal was requested")
     if minority == [leaving]:
-        _require(world, append.outcome, "an append with w=all waits for a removed node")
+        is_stored = isinstance(append.outcome, Stored)
+        _require(world, is_stored, "an append with w=all waits for a removed node")
     world.kept_down.clear()
     world.end_outages()
     is_removed = world.clock.wait_for(lambda: leaving not in membership.nodes, within=seconds(5.0))

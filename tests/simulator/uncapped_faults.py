@@ -132,7 +132,7 @@ def lose_first_membership(world: World, _: SimNode) -> None:
 def promote(world: World, node: SimNode) -> None:
     """Restart a secondary with --take-over. The old master usually stays configured as a master.
 
-    It becomes a fixed master. `force_election` covers the nodes that know of failover.
+    The secondary becomes a fixed master. `force_election` covers the logs with a membership.
     """
     may_have_membership = world.profile.has_failover and not world.network.severed
     if node.directory is None or node.directory.state.has_failover or may_have_membership:

@@ -11,7 +11,15 @@ from __future__ import annotations
 from collections import defaultdict
 
 from replog.core.effects import Effect, Send, StoreEpoch
-from replog.core.events import DialFailed, Event, Received, Ticked
+from replog.core.events import (
+    AppendRequested,
+    ConsumerRequested,
+    DialFailed,
+    Event,
+    ReadRequested,
+    Received,
+    Ticked,
+)
 from replog.core.messages import (
     Heartbeat,
     Hello,
@@ -22,11 +30,20 @@ from replog.core.messages import (
     VoteResponse,
     Welcome,
 )
-from replog.core.raft import FAST_ELECTION_TIMEOUT_S, PROCESS_PAUSE_THRESHOLD, RaftRole
+from replog.core.raft import (
+    FAST_ELECTION_TIMEOUT_S,
+    PROCESS_PAUSE_THRESHOLD,
+    VOTE_BACKOFF_MAX,
+    VOTE_TIMEOUT_S,
+    RaftRole,
+)
 from replog.core.types import TAKE_OVER_EPOCH_STEP, NodeId, ticks
 from tests.simulator.rules.process import ObservedProcess
 
 POSTPONEMENT_MIN = ticks(FAST_ELECTION_TIMEOUT_S[0])
+UNRELATED_EVENTS = (Ticked, DialFailed, ReadRequested, AppendRequested, ConsumerRequested)
+"""The frequent events that never postpone an election."""
+VOTE_TIMEOUT_MAX = ticks(VOTE_TIMEOUT_S[1]) * VOTE_BACKOFF_MAX
 
 
 class ElectionRules:
@@ -45,11 +62,15 @@ class ElectionRules:
 
         self._active_at = self._idle_at = process.now
         """When this process last had a reason to restart its election timer."""
+        self._campaign_ends_at = process.now
+        """A candidate that becomes a follower may keep its longer timeout."""
 
     def observe(self, event: Event | None) -> None:
         process = self._process
+        if self._node.core.role is RaftRole.CANDIDATE:
+            self._campaign_ends_at = process.now + VOTE_TIMEOUT_MAX
         if type(event) is not Received:
-            if self._node.is_leading or type(event) not in (Ticked, DialFailed):
+            if self._node.is_leading or type(event) not in UNRELATED_EVENTS:
                 self._active_at = process.now
             return
         if type(event.message) is not Heartbeat or event.link in process.welcomed_epochs:
@@ -131,7 +152,7 @@ class ElectionRules:
             votes = self._votes(process.epoch, is_pre_vote=False)
             rule = "a candidate with a majority leads"
             self._require(not self._has_intact_majority(votes), rule, votes)
-        elif process.now - self._active_at > 2 * self._timeout:
+        elif process.now - max(self._active_at, self._campaign_ends_at) > 2 * self._timeout:
             damage = process.damage[0] if process.damage else None
             is_corrupt_tail = damage and damage.last_id is None and not damage.is_read_error
             self._require(not is_corrupt_tail, "a node without a leader truncates its corrupt tail")

@@ -68,7 +68,8 @@ class ObservedProcess:
         leader_link: The link whose `Welcome` it accepted last, while that link is open.
         match_id: The last id that it has matched with the leader's log on that link, if any.
         needs_recovery: Whether it has a lost tail that it must recover as a single voter.
-        is_recovering: Whether it is a single voter that has suspected a loss since its last tick.
+        is_recovering: Whether it is a single voter that awaits reports because of a loss that it
+            suspected before the current tick.
         trusts_disks: False in uncapped histories, whose disks may lose what they have synced.
     """
 

@@ -72,7 +72,7 @@ class PromiseRules:
                 self._require(self._stored_state["is_loss_unsettled"], rule, head)
                 self._promises.has_lost_tail = True
             case LogTruncated() if not self._process.has_lost_tail:
-                self._promises.membership_number = self._process.membership_number
+                self._promise_membership_number()
 
     def check(self, effect: Effect, event: Event | None, *, is_leader: bool) -> None:
         process = self._process
@@ -197,11 +197,18 @@ class PromiseRules:
         if not process.trusts_disks:
             return
         process.checker.check_disk(process.node.name)
-        record, promises = process.checker.nodes[process.node.name], self._promises
+        record = process.checker.nodes[process.node.name]
         is_stored = head.hash in record.view.hashes or head.last_id <= record.view.missing_id
         rule = "a follower reports only durable batches"
         self._require(is_stored or record.is_corrupt, rule, message)
-        promises.membership_number = process.membership_number
+        self._promise_membership_number()
+
+    def _promise_membership_number(self) -> None:
+        """A disk that is too full for node.json may leave the number only in the log."""
+        node, number = self._process.node, self._process.membership_number
+        if any(fault.startswith("full disk") for fault in node.disk.faults):
+            number = min(number, node.directory.state.list_number)
+        self._promises.membership_number = number
 
     @property
     def _stored_state(self) -> dict:

@@ -33,7 +33,9 @@ class SingleVoterRules:
         self._accepts_loss, self._has_log = process.accepts_loss, process.log_id is not None
         self._takes_over = process.takes_over and self._has_log
         self._accepted_loss = process.node.directory.state.accepted
-        self._seed_urls = set(() if process.members else process.node.seed_urls)
+        members = process.members.nodes if process.members else ()
+        listed_urls = {one.peer_url for one in members if one.node_id != process.node_id}
+        self._peer_urls = listed_urls if members else set(process.node.seed_urls)
         self._diverged_urls: set[str] = set()
         self._reported_urls: set[str] = set()
         self._highest_reported_id = 0
@@ -47,7 +49,7 @@ class SingleVoterRules:
 
     @property
     def _unreported_urls(self) -> set[str]:
-        return self._seed_urls - self._reported_urls - self._diverged_urls
+        return self._peer_urls - self._reported_urls - self._diverged_urls
 
     def _suspect_loss(self, *, since: int) -> None:
         if self._suspects_loss_since is None and not self._accepts_loss:
