@@ -13,6 +13,7 @@ from replog.storage.log import SEGMENT_BYTES_MAX
 from replog.testing import free_ports
 from tests.support.quiet_server import QuietServer
 from tests.support.seaweedfs import s3_environment
+from tests.support.variants import slow_except
 
 
 @pytest.fixture
@@ -94,8 +95,8 @@ def test_configured_number_of_attempts_applies(open_bucket, server, fault):
     assert len(server.paths) == 4
 
 
-@pytest.mark.parametrize("step", ["before_upload", "respond"])
-@pytest.mark.parametrize("size", [900_000, SEGMENT_BYTES_MAX])
+@pytest.mark.parametrize("step", slow_except(["before_upload", "respond"], "before_upload"))
+@pytest.mark.parametrize("size", slow_except([900_000, SEGMENT_BYTES_MAX], 900_000))
 def test_larger_upload_outlasts_the_timeout_of_a_small_one(
     open_bucket, server, monkeypatch, step, size
 ):

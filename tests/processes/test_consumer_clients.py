@@ -158,6 +158,7 @@ def test_after_refuses_a_value_that_is_neither_a_checkpoint_nor_an_id(client, va
         client.consume("refused", print, after=lambda: value, until_now=True)
 
 
+@pytest.mark.slow
 def test_failed_entries_are_retried_and_dismissed_while_the_consumer_runs(client, name, caplog):
     # pytest-xdist crashes when it sends a captured log that contains a lone surrogate.
     caplog.set_level("CRITICAL", "replog.consume")

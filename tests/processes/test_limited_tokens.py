@@ -253,7 +253,8 @@ class Customers:
         return results
 
 
-@pytest.mark.parametrize("has_failover", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("has_failover", [False, True])
+@pytest.mark.slow
 def test_limited_token_cannot_tell_two_logs_apart(tmp_path, has_failover):
     customers, limited, wider = Customers(tmp_path, has_failover=has_failover), [], []
     leaks = {"GET /consumers": ["/consumers", "/health", "/cluster?last=0", "/logs?limit=0"]}

@@ -3,6 +3,8 @@
 import ast
 import re
 
+import pytest
+
 from tests.project.source import ROOT, SOURCE, tree_of, walk
 
 PAGE = (ROOT / "docs/operations/troubleshooting.md").read_text()
@@ -22,6 +24,7 @@ def string_literals():
     return literals
 
 
+@pytest.mark.slow
 def test_quoted_messages_and_error_names_occur_in_the_source():
     """`…` stands for a variable part of a message."""
     literals = string_literals()

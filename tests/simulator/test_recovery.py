@@ -41,6 +41,7 @@ from tests.simulator.scenarios import (
     wait_until,
 )
 from tests.simulator.world import World
+from tests.support.variants import slow_except
 
 
 def recover_without_an_operator(world) -> None:
@@ -339,10 +340,7 @@ def begin_resync(world, behind) -> None:
     wait_until(world, lambda: behind.core.state.phase is LinkPhase.PROBING)
 
 
-@pytest.mark.parametrize(
-    "calls_to_death",
-    [pytest.param(calls, marks=pytest.mark.slow if calls % 3 else ()) for calls in range(1, 25)],
-)
+@pytest.mark.parametrize("calls_to_death", slow_except(range(1, 25), *range(3, 25, 3)))
 def test_follower_that_dies_in_a_resync_presents_no_shortened_log(calls_to_death: int) -> None:
     world = cluster(has_failover=False)
     behind = world.secondaries[0]

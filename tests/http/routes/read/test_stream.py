@@ -165,7 +165,7 @@ def test_http_1_0_stream_is_unchunked_and_ends_with_the_connection():
             assert stream.ids(1) == [1]
             append(server, "b")
             assert stream.ids(1) == [2]
-            server.stop()
+            server.request_stop()
             assert stream.bye() == {"reason": "stopping", "next": 3}
 
 
