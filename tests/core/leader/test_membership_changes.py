@@ -205,6 +205,12 @@ def test_wiped_first_leader_stores_its_successors_epoch_before_the_log_id(has_me
     assert [type(effect) for effect in stored] == [StoreEpoch, StoreLogId, StoreEpoch]
 
 
+def test_former_first_leader_without_a_membership_ignores_the_epoch_in_a_hello() -> None:
+    node = LoneNode("").boot(is_initial_leader=True, seed_urls=("a", "c"), connects="")
+    assert not node.connect("a", epoch=2, epoch_owner="a/2").of(StoreEpoch)
+    assert node.core.epoch == 1
+
+
 @pytest.mark.parametrize(
     ("seeds", "is_fixed", "has_failover"),
     [("ac", False, True), ("a", False, False), ("ac", True, False)],
