@@ -253,7 +253,7 @@ class Customers:
         return results
 
 
-@pytest.mark.parametrize("has_failover", [False, True])
+@pytest.mark.parametrize("has_failover", [True, pytest.param(False, marks=pytest.mark.extended)])
 @pytest.mark.slow
 def test_limited_token_cannot_tell_two_logs_apart(tmp_path, has_failover):
     customers, limited, wider = Customers(tmp_path, has_failover=has_failover), [], []
