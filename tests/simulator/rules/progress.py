@@ -138,7 +138,7 @@ class ProgressRules:
             rule = "a leader sends its whole log to a follower with an intact log"
             self._require(not (is_behind and stream.is_intact), rule, peer, stream)
             is_caught_up = stream.is_intact and stream.stored == process.head
-            rule = "a follower that has copied the whole log is told that it has caught up"
+            rule = "a follower that has copied the whole log is sent CaughtUp"
             self._require(not is_caught_up or stream.required_number is None, rule, peer, stream)
         if process.node.core.single_voter is not None:
             committed_id = 0 if process.node.directory.is_taking_over else process.head.last_id
