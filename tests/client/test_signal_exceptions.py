@@ -53,6 +53,17 @@ def installed(handler):
 
 
 @contextmanager
+def garbage_collection_deferred():
+    """Collect garbage only at the end, because Python ignores an exception in a finalizer."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
+        gc.collect()
+
+
+@contextmanager
 def server_that_signals(scheme="http"):
     """Yield the URL of a server that never responds, and signals once it has received data."""
 
@@ -112,7 +123,7 @@ def test_timeout_error_reaches_the_caller_from_every_line_that_uses_a_socket():
             signal.raise_signal(signal.SIGUSR1)
         return signal_at_position
 
-    with served(FakeCluster(messages=["m1"])) as url:
+    with garbage_collection_deferred(), served(FakeCluster(messages=["m1"])) as url:
         for position in count():
             error, lines, tracer, raised = TimeoutError(), count(), sys.gettrace(), None
             with installed(raise_without_arguments(error)), Client(url, retry_for=0) as client:
@@ -127,7 +138,6 @@ def test_timeout_error_reaches_the_caller_from_every_line_that_uses_a_socket():
             if next(lines) <= position:
                 break
             assert raised is error, position
-    gc.collect()
     assert position > 20
 
 
