@@ -211,6 +211,12 @@ def test_former_first_leader_without_a_membership_ignores_the_epoch_in_a_hello()
     assert node.core.epoch == 1
 
 
+def test_node_whose_log_has_lost_the_membership_adopts_the_epoch_in_a_hello() -> None:
+    node = LoneNode("", membership_number=1).boot(seed_urls=("a", "c"), connects="")
+    node.connect("a", epoch=2, epoch_owner="a/2")
+    assert node.disk.epoch == 2
+
+
 @pytest.mark.parametrize(
     ("seeds", "is_fixed", "has_failover"),
     [("ac", False, True), ("a", False, False), ("ac", True, False)],
