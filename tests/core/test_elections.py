@@ -49,6 +49,17 @@ def test_vote_is_granted_to_one_candidate_and_only_in_the_current_epoch() -> Non
     assert [node.ask_for_vote(name, 4) for name in "ac"] == [[True], [False]]
 
 
+def test_vote_survives_a_restart() -> None:
+    node = LoneNode().boot()
+    node.ask_for_vote("c", 3)
+    assert [node.boot().ask_for_vote(name, 3) for name in "ac"] == [[False], [True]]
+
+
+def test_candidate_votes_for_no_other_node_in_its_epoch_even_after_a_restart() -> None:
+    node = LoneNode().boot().campaign()
+    assert node.ask_for_vote("c", 2) == node.boot().ask_for_vote("c", 2) == [False]
+
+
 def test_vote_is_not_repeated_for_another_process_with_the_same_node_id() -> None:
     node = LoneNode().boot()
     assert [node.ask_for_vote(name, 3) for name in ("c/1", "c/2")] == [[True], [False]]
@@ -68,6 +79,12 @@ def test_vote_is_not_repeated_for_another_process_with_the_same_node_id() -> Non
 def test_logs_are_compared_by_epoch_then_last_id_then_membership(recency, is_granted, is_pre_vote):
     votes = LoneNode().boot().ask_for_vote("c", 3, LogRecency(*recency), is_pre_vote=is_pre_vote)
     assert votes == [is_granted]
+
+
+def test_entries_after_a_damaged_range_count_when_logs_are_compared() -> None:
+    node = LoneNode().boot()
+    node.find_damage(1, 1)
+    assert node.ask_for_vote("c", 3, BEHIND) == [False]
 
 
 def test_node_that_never_stored_a_vote_may_vote_in_the_epoch_of_its_log() -> None:

@@ -334,6 +334,14 @@ def test_full_disk_is_retried_in_order_and_logged_once() -> None:
     assert persists(follower.step(ev.Ticked(Tick(500))))
 
 
+def test_batches_refused_for_another_reason_than_a_full_disk_are_retried() -> None:
+    follower = FollowerHarness()
+    follower.stream()
+    written = persists(follower.receive(frame([LOG[0]])))
+    follower.step(ev.PersistRefused("a read failed", is_disk_full=False))
+    assert persists(follower.step(ev.Ticked(Tick(100)))) == written != []
+
+
 def test_batches_refused_by_a_full_disk_are_dropped_with_their_link() -> None:
     follower = FollowerHarness()
     follower.stream()

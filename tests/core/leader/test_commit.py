@@ -33,6 +33,15 @@ def test_entry_of_an_earlier_epoch_commits_only_with_the_no_op() -> None:
     assert node.core.leader.is_serving
 
 
+def test_batches_and_messages_carry_the_commit_index_and_not_the_end_of_the_log() -> None:
+    node = LoneNode("abcde", committed=1).boot().elect()
+    node.report("a")
+    node.tick(50)
+    for kind in (do.Persist, Heartbeat):
+        sent = node.history.of(kind)[-1]
+        assert sent.committed_id == 1, sent
+
+
 def test_entry_commits_once_a_majority_of_the_voters_has_it() -> None:
     node = LoneNode("abc", "de").boot().lead()
     node.append(1, concern="majority")

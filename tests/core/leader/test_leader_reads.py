@@ -36,6 +36,15 @@ def test_linearizable_read_waits_for_a_check_that_began_after_it() -> None:
     assert second == [do.AnswerRead(2, 2, has_leader=True, lag=0)]
 
 
+def test_late_confirmation_of_an_earlier_check_does_not_count() -> None:
+    node = LoneNode().boot().lead()
+    node.read(is_linearizable=True)
+    assert [freshness(node.reply("a", LeaderCheckAck(2, number))) for number in (1, 2)] == [
+        [],
+        [True],
+    ]
+
+
 def test_non_voter_does_not_confirm_a_leader_check() -> None:
     node = LoneNode("abc", "d").boot().lead()
     node.read(is_linearizable=True)
@@ -84,6 +93,15 @@ def test_single_voter_needs_no_leader_check() -> None:
     assert not node.history.of(LeaderCheck)
 
 
+def test_single_voter_gives_no_read_index_until_it_has_recovered_its_lost_tail() -> None:
+    node = single_voter(disk={"has_lost_tail": True}, is_fixed=True)
+    for name, read_index in (("a", None), ("c", 2)):
+        node.report(name)
+        assert node.reply("a", ReadIndexRequest(2, 1)).of(ReadIndexResponse) == [
+            ReadIndexResponse(2, 1, read_index)
+        ]
+
+
 def test_leader_has_no_lag_after_a_take_over() -> None:
     node = LoneNode().boot(takes_over=True)
     node.tick(10)
@@ -102,6 +120,15 @@ def test_reads_wait_for_the_first_commit_of_the_epoch() -> None:
     assert [(one.request, one.committed_id) for one in node.report("a").of(do.AnswerRead)] == [
         (1, 2)
     ]
+
+
+@pytest.mark.parametrize("requirement", [{"is_linearizable": True}, {"max_lag": 9}, {"min_id": 1}])
+def test_confirmed_leader_serves_no_read_before_the_first_commit_of_the_epoch(requirement) -> None:
+    node = LoneNode(committed=1).boot().elect()
+    effects = node.read(**requirement) + node.confirm("a") + node.confirm("a")
+    assert not effects.of(do.AnswerRead)
+    effects = node.report("a") + node.confirm("a")
+    assert [answer.committed_id for answer in effects.of(do.AnswerRead)] == [2]
 
 
 def test_read_index_waits_for_the_first_commit_of_the_epoch() -> None:

@@ -61,6 +61,13 @@ def test_transfer_keeps_its_transferee_and_holds_appends_until_it_is_aborted() -
     assert node.history.receivers(TimeoutNow) == "a" * 100
 
 
+def test_transfer_does_not_inherit_the_transferee_of_an_aborted_one() -> None:
+    node = LoneNode().boot().lead()
+    node.deliver(ev.LeaderTransferRequested("a"), ev.LinkClosed("to a", "gone"))
+    node.tick(101)
+    assert node.deliver(TRANSFER).receivers(TimeoutNow) == "c"
+
+
 @pytest.mark.parametrize(
     "write", [LoneNode.append, lambda node: node.command(AcquireLease("h", 0))]
 )

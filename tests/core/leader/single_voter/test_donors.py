@@ -8,9 +8,10 @@ from replog.core import events as ev
 from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.events import PeerIndex
 from replog.core.leader.single_voter.startup import StartupPhase
-from replog.core.messages import Batches, FetchEnd
+from replog.core.messages import Batches, Fetch, FetchEnd
 from replog.core.types import EntryId, Epoch
 from tests.core.harness.disk import frame
+from tests.core.harness.lone_node import single_voter
 from tests.core.harness.stepped_world import FIVE, SteppedWorld, lagging_master, run_with_hung_reads
 
 
@@ -107,6 +108,15 @@ def test_leader_waits_for_a_hung_donor_only_for_committed_entries() -> None:
         world.settle()
         assert isinstance(world.outcome(stored), Stored)
         assert len({tuple(node.disk.messages()) for node in world.nodes}) == 1
+
+
+def test_donor_whose_fetch_timed_out_is_passed_over_although_it_still_reports() -> None:
+    node = single_voter(is_fixed=True)
+    for _ in range(12):
+        for name in "ac":
+            node.report_longer_log(name)
+        node.tick(100)
+    assert node.history.receivers(Fetch) == "ac"
 
 
 def test_donor_whose_disk_hung_becomes_active_again_when_it_responds() -> None:

@@ -8,10 +8,10 @@ from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.consumers import ConsumerState
 from replog.core.leader.single_voter.startup import SingleVoterOptions
-from replog.core.messages import Heartbeat
-from replog.core.types import Position
+from replog.core.messages import Heartbeat, ProbeResponse
+from replog.core.types import GENESIS, Position
 from tests.core.harness.disk import make_batch
-from tests.core.harness.lone_node import LoneNode, single_voter
+from tests.core.harness.lone_node import Effects, LoneNode, single_voter
 
 FIXED = SingleVoterOptions(is_fixed=True)
 
@@ -147,3 +147,30 @@ def test_leases_from_before_a_take_over_or_a_loss_are_revoked(epoch, accepted_lo
 
 def test_heartbeats_say_nothing_about_votes_without_failover() -> None:
     assert {one.is_voter for one in single_voter(is_fixed=True).tick().of(Heartbeat)} == {None}
+
+
+# --- a corrupt tail ---------------------------------------------------------------------------
+
+
+def leader_with_a_corrupt_tail() -> LoneNode:
+    """Return a leader that has found entries 1 and 2 corrupt at startup."""
+    node = LoneNode("", owner="b", committed=0)
+    node.disk.corrupt(1, None)
+    return node.boot(is_initial_leader=True, seed_urls=("a",), single_voter=FIXED)
+
+
+def report_copy(node: LoneNode, last_id: int) -> Effects:
+    head = node.disk.log[last_id - 1].head
+    return node.report("a", head) + node.reply("a", ProbeResponse(0, GENESIS, head))
+
+
+@pytest.mark.parametrize(("last_id", "truncations"), [(1, 0), (2, 1)])
+def test_corrupt_tail_is_truncated_only_if_a_follower_has_all_of_it(last_id, truncations) -> None:
+    assert len(report_copy(leader_with_a_corrupt_tail(), last_id).of(do.TruncateLog)) == truncations
+
+
+def test_refused_truncation_of_a_corrupt_tail_is_repeated() -> None:
+    node = leader_with_a_corrupt_tail()
+    node.is_disk_hung = True
+    assert report_copy(node, 2).of(do.TruncateLog)
+    assert node.deliver(ev.TruncateRefused(), ev.Ticked(1)).of(do.TruncateLog)
