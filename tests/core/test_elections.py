@@ -165,8 +165,11 @@ def test_voter_reports_to_its_candidate_only_once_the_epoch_is_durable() -> None
 @pytest.mark.parametrize(
     ("voters", "last_id", "is_lost"), [("abc", None, True), ("abc", 2, False), ("", None, False)]
 )
-def test_member_knows_that_a_damaged_tail_is_lost(voters, last_id, is_lost) -> None:
+@pytest.mark.parametrize("has_leader", [False, True])
+def test_member_knows_that_a_damaged_tail_is_lost(voters, last_id, is_lost, has_leader) -> None:
     node = LoneNode(voters).boot()
+    if has_leader:
+        node.follow()
     assert (do.StoreTailLoss(is_resolved=False) in node.find_damage(2, last_id)) is is_lost
     assert node.core.state.has_lost_tail is is_lost
     assert not node.deliver(node.disk.damage_report()).of(do.StoreTailLoss)
@@ -330,6 +333,8 @@ def test_loss_is_accepted_for_one_election() -> None:
     node.reply("a", VoteResponse(2, False, False, 3))
     node.connect("ac")
     assert not node.campaign().history.of(VoteRequest)[-1].accepts_loss
+    node.vote("a", has_lost_tail=True)
+    assert node.core.role is RaftRole.CANDIDATE
 
 
 def test_loss_that_a_single_voter_has_accepted_is_not_accepted_again_in_an_election() -> None:

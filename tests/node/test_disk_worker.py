@@ -265,6 +265,17 @@ async def test_truncation_to_a_damaged_batch_is_refused_without_stopping_the_nod
     assert log.head == bench.heads[0]
 
 
+async def test_sync_reports_the_written_head_although_damage_was_found_before_it(bench, tmp_path):
+    """With a lower head, the node would vote for a candidate that lacks acknowledged entries."""
+    jobs = DiskJobs(bench.directory, wall_ms=lambda: 1, random_bytes=bytes)
+    write = jobs.run(persist(4))
+    [path] = (tmp_path / "segments").iterdir()
+    path.write_bytes(path.read_bytes().replace(b'"2"', b'"3"'))
+    bench.directory.log.scrubber.reverify([EntryId(2)])
+    assert bench.directory.log.damage
+    assert jobs.run(write.next_job).events == (Persisted(write.events[0].head),)
+
+
 async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
     """Nothing changed, so the core reports its log and receives the truncation again."""
     bench.disk.fails_read_opens = True

@@ -237,6 +237,7 @@ NOT_IN_LEADER_LOG = [FetchEnd(LOG[1].head, is_found=True)] * 2
 @pytest.mark.parametrize(
     ("follower", "epoch", "outcome"),
     [
+        ({"committed": 2}, 2, [do.StoreTailLoss, do.TruncateLog]),
         ({"committed": 3}, 2, [do.StoreTailLoss, do.TruncateLog]),
         ({"committed": 3, "uses_elections": False}, 2, [do.TruncateLog]),
         ({"committed": 4}, 2, [do.Send, do.CloseLink]),

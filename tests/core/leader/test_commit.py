@@ -52,6 +52,14 @@ def test_entry_commits_once_a_majority_of_the_voters_has_it() -> None:
     assert node.acknowledge("c").outcomes == [Stored(4, 4, acks=2, nodes=5)]
 
 
+@pytest.mark.parametrize("concern", [1, 3, "majority"])
+def test_append_waits_for_its_commit_however_many_non_voters_have_it(concern) -> None:
+    node = LoneNode("abc", "de").boot().lead()
+    node.append(concern=concern)
+    assert not node.acknowledge("de").outcomes
+    assert node.acknowledge("a").outcomes
+
+
 def test_entry_that_only_the_followers_have_synced_is_not_committed() -> None:
     node = LoneNode().boot().lead()
     node.is_disk_hung = True
