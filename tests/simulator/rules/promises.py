@@ -24,7 +24,7 @@ from replog.core.effects import (
     Trim,
     TruncateLog,
 )
-from replog.core.events import Event, LinkId, LogTruncated, Received
+from replog.core.events import Event, LinkId, LogTruncated, Persisted, Received
 from replog.core.messages import (
     Acknowledgement,
     CaughtUp,
@@ -51,6 +51,7 @@ class PromiseRules:
         self._process, self._require = process, process.require
         self._promises = process.checker.promises[process.node_id]
         self._candidates: dict[LinkId, NodeId] = {}
+        self._full_disk_count_at_write = self._full_disk_count_before_last_sync = 0
         if process.trusts_disks and process.node.world.profile.has_failover:
             self._check_restart()
 
@@ -67,6 +68,8 @@ class PromiseRules:
         match event:
             case Received(link, VoteRequest(is_pre_vote=False) as request):
                 self._candidates[link] = request.candidate
+            case Persisted():
+                self._full_disk_count_before_last_sync = self._full_disk_count_at_write
             case LogTruncated(head) if self._removes_committed_entries(head):
                 rule = "a lost tail is durably recorded before committed entries are truncated"
                 self._require(self._stored_state["is_loss_unsettled"], rule, head)
@@ -94,6 +97,7 @@ class PromiseRules:
                 is_current = all(one.epoch == process.epoch for one in batches)
                 rule = "a follower stores only the batches of its current leader's link"
                 self._require(is_current and process.match_id is not None, rule, process.epoch)
+                self._full_disk_count_at_write = self._full_disk_count
             case StoreEpoch(epoch):
                 self._require(epoch >= process.epoch, "the epoch never falls", effect)
             case StoreLogId():
@@ -204,11 +208,17 @@ class PromiseRules:
         self._promise_membership_number()
 
     def _promise_membership_number(self) -> None:
-        """A disk that is too full for node.json may leave the number only in the log."""
+        """A disk that is too full for node.json leaves the number in the log until a later sync."""
         node, number = self._process.node, self._process.membership_number
-        if any(fault.startswith("full disk") for fault in node.disk.faults):
+        if self._full_disk_count > self._full_disk_count_before_last_sync:
             number = min(number, node.directory.state.list_number)
         self._promises.membership_number = number
+
+    @property
+    def _full_disk_count(self) -> int:
+        """How many calls have failed because the disk was full."""
+        faults = self._process.node.disk.faults
+        return faults.get("full disk", 0) + faults.get("full disk at create", 0)
 
     @property
     def _stored_state(self) -> dict:
