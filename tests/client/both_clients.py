@@ -37,8 +37,8 @@ def _advance(runner, iteration):
     async def advance():
         return await anext(iteration, None)
 
-    try:
-        while (one := runner.run(advance())) is not None:
+    try:  # `runner.run` would install a signal handler for each item, which is slow.
+        while (one := runner.get_loop().run_until_complete(advance())) is not None:
             yield one
     finally:
         runner.run(iteration.aclose())

@@ -223,7 +223,7 @@ async def test_missing_torn_corrupt_or_stale_files_change_no_result(
         await random_log.check_searches(6)
 
 
-@pytest.mark.parametrize("topic", [None, "*", "user", "us*"])
+@pytest.mark.parametrize("topic", slow_except([None, "*", "user", "us*"], None, "us*"))
 @pytest.mark.parametrize("bounds", [{}, {"last_count": 3}, {"limit": 9, "within_s": 3600}])
 @pytest.mark.parametrize(
     "search",

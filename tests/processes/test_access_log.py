@@ -65,6 +65,7 @@ def summary(records):
     return [(one["action"], one["target"] | one["query"], one["status"]) for one in records]
 
 
+@pytest.mark.slow
 def test_forwarded_changes_are_recorded_once_by_the_node_that_was_contacted(cluster):
     user, before = User(cluster, "admin"), len(all_records(cluster))
     master, stranger = cluster.current_master().url, "https://127.0.0.1:1"

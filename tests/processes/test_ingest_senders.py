@@ -261,6 +261,7 @@ def test_records_survive_a_master_with_lower_limits_than_the_forwarding_node():
     assert stored == [*"abcdefghi"]
 
 
+@pytest.mark.slow
 def test_json_lines_with_basic_authentication_are_stored(urls):
     records = [{"date": 1700000000.123456, "log": text} for text in ("one", "two")]
     body = "".join(f"{json.dumps(record)}\n" for record in records).encode()

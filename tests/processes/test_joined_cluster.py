@@ -65,6 +65,7 @@ def test_printed_environment_is_private_and_connects_a_program(shared, tmp_path)
     assert environment["REPLOG_TOKEN"] not in listing + shared.explain()
 
 
+@pytest.mark.slow
 def test_confirmed_revocation_has_closed_streams_and_applies_to_every_node(shared):
     token = create(shared, "job", "read")
     assert reads(shared, token) == {200}

@@ -142,6 +142,7 @@ def test_one_of_competing_conditional_appends_wins_across_failovers(
         assert won <= {entry["id"] for entry in stored}
 
 
+@pytest.mark.slow
 def test_topic_condition_from_before_a_trim_is_refused(failover_cluster: ProcessCluster) -> None:
     url = failover_cluster.url(MASTER)
     first = call("POST", f"{url}/trim", body='{"to":80}').json()["first"]

@@ -340,7 +340,7 @@ def begin_resync(world, behind) -> None:
     wait_until(world, lambda: behind.core.state.phase is LinkPhase.PROBING)
 
 
-@pytest.mark.parametrize("calls_to_death", slow_except(range(1, 25), *range(3, 25, 3)))
+@pytest.mark.parametrize("calls_to_death", slow_except(range(1, 25), *range(3, 25, 6)))
 def test_follower_that_dies_in_a_resync_presents_no_shortened_log(calls_to_death: int) -> None:
     world = cluster(has_failover=False)
     behind = world.secondaries[0]
@@ -491,7 +491,7 @@ def test_nodes_that_start_while_their_last_segments_are_unreadable_discard_nothi
 
 @in_both_modes
 @pytest.mark.parametrize("is_master", [True, False])
-@pytest.mark.parametrize("entry_id", [2, 11, 12])
+@pytest.mark.parametrize("entry_id", slow_except([2, 11, 12], 2, 12))
 def test_bad_block_that_never_passes_is_repaired(entry_id, is_master, has_failover) -> None:
     world = cluster(has_failover=has_failover, window=1)
     node = world.master if is_master else world.secondaries[0]
@@ -632,7 +632,7 @@ def test_fixed_master_waits_for_lost_entries_that_a_secondary_cannot_read_yet() 
 # --- elections ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", slow_except(range(3), 0))
 def test_cluster_continues_with_the_longest_log_when_all_logs_lose_their_tails(seed: int) -> None:
     world = cluster(seed)
     master = world.master

@@ -239,6 +239,7 @@ def test_stalled_subscribers_at_one_position_hold_one_chunk_and_read_no_other(la
     wait_until(lambda: budget.size == 0, "the chunk is released")
 
 
+@pytest.mark.slow
 def test_stalled_subscribers_with_different_chunks_are_closed_oldest_first(large):
     budget = large.state.shared_body_budget
     budget.limit = 2 * MIB

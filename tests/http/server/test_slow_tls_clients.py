@@ -55,6 +55,7 @@ def _stalled_stream(server, tls, first=1):
     return Stream(server.port, f"?from={first}", receive_buffer=4096, tls=tls)
 
 
+@pytest.mark.slow
 def test_stalled_subscribers_share_one_chunk_and_little_of_it_is_encrypted(server, tls):
     budget = server.state.shared_body_budget
     with ExitStack() as stack:
