@@ -211,10 +211,15 @@ def test_former_first_leader_without_a_membership_ignores_the_epoch_in_a_hello()
     assert node.core.epoch == 1
 
 
-def test_node_whose_log_has_lost_the_membership_adopts_the_epoch_in_a_hello() -> None:
-    node = LoneNode("", membership_number=1).boot(seed_urls=("a", "c"), connects="")
-    node.connect("a", epoch=2, epoch_owner="a/2")
-    assert node.disk.epoch == 2
+@pytest.mark.parametrize(
+    ("membership_number", "epoch", "stored"), [(1, 1001, 1001), (1, 1000, 1), (0, 1001, 1)]
+)
+def test_member_without_its_membership_adopts_only_the_epoch_of_a_take_over_from_a_hello(
+    membership_number, epoch, stored
+) -> None:
+    node = LoneNode("", membership_number=membership_number).boot(seed_urls=("a",), connects="")
+    node.connect("a", epoch=epoch, epoch_owner="a/2")
+    assert node.disk.epoch == stored
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,7 @@ BUGS = (
     PlantedBug(
         "adopt the epoch that a single voter is still storing",
         "P9",
-        edit(Raft, "_observe_peer_epoch", "self.voters or self._had_membership", "True"),
+        edit(Raft, "_observe_peer_epoch", "(self.voters or ", "(True or "),
         not_with_fixed_master=NEEDS_ELECTIONS,
         test=f"{SCENARIOS}test_first_master_leads_again_if_it_dies_before_its_new_epoch_is_durable",
     ),

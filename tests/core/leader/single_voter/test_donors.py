@@ -110,7 +110,7 @@ def test_leader_waits_for_a_hung_donor_only_for_committed_entries() -> None:
         assert len({tuple(node.disk.messages()) for node in world.nodes}) == 1
 
 
-def test_donor_whose_fetch_timed_out_is_passed_over_although_it_still_reports() -> None:
+def test_donor_whose_fetch_timed_out_is_skipped_although_it_still_reports() -> None:
     node = single_voter(is_fixed=True)
     for _ in range(12):
         for name in "ac":
