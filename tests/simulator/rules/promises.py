@@ -79,6 +79,8 @@ class PromiseRules:
 
     def check(self, effect: Effect, event: Event | None, *, is_leader: bool) -> None:
         process = self._process
+        if isinstance(effect, Persist | PersistBatches):
+            self._full_disk_count_at_write = self._full_disk_count
         match effect:
             case Send(link, message):
                 self._check_message(link, message)
@@ -97,7 +99,6 @@ class PromiseRules:
                 is_current = all(one.epoch == process.epoch for one in batches)
                 rule = "a follower stores only the batches of its current leader's link"
                 self._require(is_current and process.match_id is not None, rule, process.epoch)
-                self._full_disk_count_at_write = self._full_disk_count
             case StoreEpoch(epoch):
                 self._require(epoch >= process.epoch, "the epoch never falls", effect)
             case StoreLogId():
