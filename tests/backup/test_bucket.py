@@ -88,7 +88,6 @@ def test_download_outlasts_a_minute_of_failures(open_bucket, server, pauses, fau
 
 
 @pytest.mark.parametrize("fault", ["503", "cut-off"])
-@pytest.mark.slow
 def test_configured_number_of_attempts_applies(open_bucket, server, fault):
     server.respond = lambda: FAULTS[fault]
     with pytest.raises(BucketError):

@@ -158,7 +158,6 @@ def test_any_framing_is_read_and_a_closed_connection_is_replaced_without_a_retry
             assert closed.acquire(timeout=DEADLINE_S)
 
 
-@pytest.mark.slow
 def test_response_that_is_cut_off_anywhere_or_malformed_is_a_failure(make_client):
     responses = [whole[:size] for whole in (WITH_LENGTH, CHUNKED) for size in range(len(whole))]
     responses += [b"SSH-2.0\r\n\r\n", CHUNKED.replace(b"\n0\r", b"\nx\r")]

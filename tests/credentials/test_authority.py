@@ -8,7 +8,6 @@ import pytest
 from replog.core.errors import ConfigurationError
 from replog.credentials.authority import CertificateAuthority, CertificateRenewer
 from replog.credentials.tls import Certificate, peer_context
-from tests.support.variants import slow_except
 
 HOSTS = {"a.example", "10.0.0.1", "::1", "bücher.example"}
 CA, OTHER_CA = CertificateAuthority.create(), CertificateAuthority.create()
@@ -48,7 +47,7 @@ def test_name_that_the_certificate_lacks_is_reported(directory):
     assert load(directory, "b.example").error_codes == ("unlisted-host",)
 
 
-@pytest.mark.parametrize("case", slow_except(UNFIT, "due", "other CA", "other key"))
+@pytest.mark.parametrize("case", UNFIT)
 def test_unfit_certificate_is_replaced_once(directory, case):
     path = directory / "cert.pem"
     path.write_bytes(UNFIT[case])
