@@ -207,6 +207,7 @@ def _erase_a_trimmed_and_a_live_entry(compose, directory):
     run("grep -rq 'it works' archive")
 
 
+@pytest.mark.extended
 def test_containers_on_three_machines_form_a_cluster(image, network, cleanup, tmp_path):
     """An alias in a Docker network stands in for each machine."""
     procedure = steps("Run one container on each of three machines")
@@ -306,6 +307,7 @@ def test_pods_form_a_secure_cluster_and_scale_up(pods, tmp_path):
     assert run(f"docker exec --env-file admin.env {pods.name(1)} {append}") == "1\n"
 
 
+@pytest.mark.extended
 def test_pods_of_the_earlier_manifest_work_and_the_current_one_refuses_their_volumes(
     pods, tmp_path
 ):

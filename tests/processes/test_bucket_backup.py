@@ -14,6 +14,7 @@ from tests.support.cluster import MASTER, S1, ProcessCluster, call, clean_enviro
 from tests.support.launching import launch
 from tests.support.seaweedfs import needs_seaweedfs, s3_environment, seaweedfs
 from tests.support.terminal import Terminal
+from tests.support.variants import BOTH_MODES
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("seaweedfs"), needs_seaweedfs]
@@ -25,7 +26,7 @@ def s3(tmp_path_factory):
         yield s3_environment(endpoint)
 
 
-@pytest.mark.parametrize("failover", [True, False], ids=["failover", "fixed-master"])
+@BOTH_MODES
 def test_continuous_backup_survives_the_loss_of_its_node(s3, tmp_path, failover):
     location, output, [port] = f"s3://logs/{tmp_path.name}", tmp_path / "backup.log", free_ports(1)
     with ProcessCluster(tmp_path, failover=failover) as cluster:

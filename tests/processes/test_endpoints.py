@@ -13,6 +13,7 @@ from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, clean_environment
 from tests.support.launching import launch
 from tests.support.tools import needs
+from tests.support.variants import BOTH_MODES
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -58,7 +59,7 @@ def test_commands_send_the_credentials_of_the_url(stack, tmp_path):
 
 
 @needs("openssl")
-@pytest.mark.parametrize("failover", [True, False], ids=["failover", "fixed master"])
+@BOTH_MODES
 def test_token_stays_encrypted_and_doctor_is_right_behind_a_tls_proxy(stack, tmp_path, failover):
     plain = {}
 

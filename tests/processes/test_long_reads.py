@@ -31,7 +31,11 @@ def texts(entries):
     return [entry.message for entry in entries]
 
 
-@pytest.mark.parametrize("previous", [(), (MASTER, S1, S2)], ids=["this release", "1.0.0"])
+@pytest.mark.parametrize(
+    "previous",
+    [(), pytest.param((MASTER, S1, S2), marks=pytest.mark.extended)],
+    ids=["this release", "1.0.0"],
+)
 def test_streamed_read_is_complete_when_its_node_is_killed(tmp_path, previous):
     with MixedCluster(tmp_path, previous=previous, version="1.0.0") as cluster:
         cluster.start_all().wait_voting()

@@ -2,13 +2,11 @@
 
 import pytest
 
-BOTH_MODES = pytest.mark.parametrize(
-    "failover",
-    [
-        pytest.param(True, id="failover"),
-        pytest.param(False, id="fixed-master", marks=pytest.mark.extended),
-    ],
+MODES = (
+    pytest.param(True, id="failover"),
+    pytest.param(False, id="fixed-master", marks=pytest.mark.extended),
 )
+BOTH_MODES = pytest.mark.parametrize("failover", MODES)
 """Runs a test of a whole system with failover, and before a release also with a fixed master."""
 
 
