@@ -205,6 +205,15 @@ def test_wiped_first_leader_stores_its_successors_epoch_before_the_log_id(has_me
     assert [type(effect) for effect in stored] == [StoreEpoch, StoreLogId, StoreEpoch]
 
 
+def test_former_first_leader_keeps_its_epoch_when_the_leader_of_another_log_greets_it() -> None:
+    node = LoneNode().boot(is_initial_leader=True)
+    assert not node.greet(welcome("d", 9, log_id="other")).of(StoreEpoch)
+
+
+def test_voter_with_a_log_reports_no_wait_for_a_new_one() -> None:
+    assert LoneNode().boot(connects="").core.bootstrap_wait_reason == ""
+
+
 def test_former_first_leader_without_a_membership_ignores_the_epoch_in_a_hello() -> None:
     node = LoneNode("").boot(is_initial_leader=True, seed_urls=("a", "c"), connects="")
     assert not node.connect("a", epoch=2, epoch_owner="a/2").of(StoreEpoch)
