@@ -9,7 +9,6 @@ from tests.support.tools import needs
 
 @pytest.mark.slow
 @needs("chromium")
-@pytest.mark.extended
 def test_docs_page_fits_a_phone_and_is_accessible_in_light_and_in_dark(tmp_path, browser):
     with ProcessCluster(tmp_path, secondaries=0) as cluster, browser.new_page() as page:
         page.goto(f"{cluster.start_all().url(MASTER)}/docs")

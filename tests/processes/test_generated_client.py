@@ -56,7 +56,6 @@ def run(command, directory, **variables):
 @pytest.mark.skipif(
     not (HAS_VALIDATOR or REQUIRE_TOOLS), reason="needs golang-gopkg-validator.v2-dev"
 )
-@pytest.mark.extended
 def test_generated_go_client_appends_reads_and_reports_errors(tmp_path):
     guide = (ROOT / "docs/guides/other-languages.md").read_text()
     name, *arguments = shlex.split(

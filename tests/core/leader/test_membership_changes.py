@@ -221,14 +221,18 @@ def test_former_first_leader_without_a_membership_ignores_the_epoch_in_a_hello()
 
 
 @pytest.mark.parametrize(
-    ("membership_number", "epoch", "stored"), [(1, 1001, 1001), (1, 1000, 1), (0, 1001, 1)]
+    ("membership_number", "is_damaged", "adopts"),
+    [(1, True, True), (1, False, False), (0, True, False)],
 )
-def test_member_without_its_membership_adopts_only_the_epoch_of_a_take_over_from_a_hello(
-    membership_number, epoch, stored
+def test_node_without_a_membership_learns_of_a_take_over_from_a_hello_only_if_damage_hides_one(
+    membership_number, is_damaged, adopts
 ) -> None:
-    node = LoneNode("", membership_number=membership_number).boot(seed_urls=("a",), connects="")
-    node.connect("a", epoch=epoch, epoch_owner="a/2")
-    assert node.disk.epoch == stored
+    node = LoneNode("", membership_number=membership_number)
+    if is_damaged:
+        node.disk.corrupt(1, 1)
+    node.boot(seed_urls=("a",), connects="").connect("a", epoch=1001, epoch_owner="a/2")
+    assert node.disk.epoch == (1001 if adopts else 1)
+    assert node.ask_for_vote("c", 2) == [not adopts]
 
 
 @pytest.mark.parametrize(
