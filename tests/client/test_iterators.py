@@ -139,6 +139,7 @@ def test_list_of_topics_does_not_continue_at_a_node_that_lags(harness):
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.usefixtures("deferred_garbage_collection")
 def test_read_never_ends_silently_wherever_a_signal_interrupts_it(cluster):
     def interrupt_call(frame, event, argument):
         if frame.f_code.co_filename == iterators.__file__ and next(calls) == position:

@@ -1,7 +1,6 @@
 """An exception from a signal handler reaches the caller, although it looks like a socket's own."""
 
 import errno
-import gc
 import signal
 import socket
 import sys
@@ -20,6 +19,8 @@ from tests.client.both_clients import with_known_cluster
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_server import served
 from tests.support.waiting import DEADLINE_S
+
+pytestmark = pytest.mark.usefixtures("deferred_garbage_collection")
 
 CALLS = {
     "append": lambda client: client.append("x"),
@@ -50,17 +51,6 @@ def installed(handler):
         yield
     finally:
         signal.signal(signal.SIGUSR1, previous)
-
-
-@contextmanager
-def garbage_collection_deferred():
-    """Collect garbage only at the end, because Python ignores an exception in a finalizer."""
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.enable()
-        gc.collect()
 
 
 @contextmanager
@@ -123,7 +113,7 @@ def test_timeout_error_reaches_the_caller_from_every_line_that_uses_a_socket():
             signal.raise_signal(signal.SIGUSR1)
         return signal_at_position
 
-    with garbage_collection_deferred(), served(FakeCluster(messages=["m1"])) as url:
+    with served(FakeCluster(messages=["m1"])) as url:
         for position in count():
             error, lines, tracer, raised = TimeoutError(), count(), sys.gettrace(), None
             with installed(raise_without_arguments(error)), Client(url, retry_for=0) as client:
