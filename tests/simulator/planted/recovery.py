@@ -79,7 +79,7 @@ BUGS = (
     PlantedBug(
         "dial no peer while damage hides the membership",
         "R13",
-        edit(Raft, "_dial_all", "bool(self.state.damage)", "False"),
+        edit(Raft, "_dial_all", "self._is_membership_hidden", "False"),
         test=f"{SCENARIOS}test_node_whose_only_membership_is_corrupt_finds_its_peers_without_a_master",
     ),
     PlantedBug(
