@@ -776,7 +776,7 @@ def test_replacement_is_incomplete_while_its_master_recovers_lost_entries() -> N
 
 
 def test_first_master_leads_again_if_it_dies_before_its_new_epoch_is_durable() -> None:
-    """The secondaries dial it before there is a membership, and so hear of that epoch."""
+    """The secondaries dial it before there is a membership, and adopt the epoch in its `Hello`."""
     world = World(FastRandom(0), quiet_profile(has_failover=True))
     master = world.master
     world.network.sever("n1", "n2")
@@ -788,9 +788,10 @@ def test_first_master_leads_again_if_it_dies_before_its_new_epoch_is_durable() -
     master.writer.hangs_until = world.clock.now + seconds(60.0)
     remotes = [node.core.remotes[0] for node in world.secondaries]
     wait_until(world, lambda: master.core.epoch == 2)
+    old_links = [one.link for one in remotes]
     for node in world.secondaries:
         world.network.cut(master, node)
-    wait_until(world, lambda: all(one.hello and one.hello.epoch == 2 for one in remotes))
+    wait_until(world, lambda: all(one.hello and one.link not in old_links for one in remotes))
     world.run_for(seconds(0.1))
     world.faults.kill(master)
     world.start(master)

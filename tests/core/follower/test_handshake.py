@@ -116,6 +116,23 @@ def test_hello_says_how_far_a_log_with_losses_once_reached(committed, damaged_id
     assert hello.lost_through_id == lost_through_id
 
 
+def test_hello_announces_an_epoch_and_its_owner_only_once_they_are_durable() -> None:
+    node = LoneNode().boot()
+
+    def announced(link: str) -> tuple[int, str]:
+        [hello] = node.deliver(ev.LinkOpened(link)).of(Hello)
+        return hello.epoch, hello.epoch_owner
+
+    node.is_disk_hung = True
+    node.ask_for_vote("c", 2)
+    node.ask_for_vote("c", 3)
+    assert announced("first") == (1, "a")
+    node.work()  # Only epoch 2 is stored.
+    assert announced("second")[0] < 3
+    node.resume_disk()
+    assert announced("third") == (3, "c")
+
+
 @pytest.mark.parametrize("is_damaged", [False, True])
 def test_only_damage_withdraws_committed_entries_at_the_start(is_damaged) -> None:
     node = LoneNode(committed=3)

@@ -214,25 +214,15 @@ def test_voter_with_a_log_reports_no_wait_for_a_new_one() -> None:
     assert LoneNode().boot(connects="").core.bootstrap_wait_reason == ""
 
 
-def test_former_first_leader_without_a_membership_ignores_the_epoch_in_a_hello() -> None:
-    node = LoneNode("").boot(is_initial_leader=True, seed_urls=("a", "c"), connects="")
-    assert not node.connect("a", epoch=2, epoch_owner="a/2").of(StoreEpoch)
-    assert node.core.epoch == 1
-
-
-@pytest.mark.parametrize(
-    ("membership_number", "is_damaged", "adopts"),
-    [(1, True, True), (1, False, False), (0, True, False)],
-)
-def test_node_without_a_membership_learns_of_a_take_over_from_a_hello_only_if_damage_hides_one(
-    membership_number, is_damaged, adopts
-) -> None:
-    node = LoneNode("", membership_number=membership_number)
+@pytest.mark.parametrize("is_damaged", [True, False])
+def test_member_that_lost_its_membership_learns_of_a_take_over_from_a_hello(is_damaged) -> None:
+    node = LoneNode("", membership_number=1)
     if is_damaged:
         node.disk.corrupt(1, 1)
     node.boot(seed_urls=("a",), connects="").connect("a", epoch=1001, epoch_owner="a/2")
-    assert node.disk.epoch == (1001 if adopts else 1)
-    assert node.ask_for_vote("c", 2) == [not adopts]
+    assert node.disk.epoch == 1001
+    assert node.ask_for_vote("c", 2) == [False]
+    assert node.ask_for_vote("c", 1002) == [False]
 
 
 @pytest.mark.parametrize(

@@ -42,9 +42,9 @@ def keep_the_range_of_a_read_error(patch) -> None:
 
 BUGS = (
     PlantedBug(
-        "adopt the epoch that a single voter is still storing",
+        "announce the epoch that a single voter is still storing",
         "P9",
-        edit(Raft, "_observe_peer_epoch", "(self.voters or ", "(True or "),
+        edit(Handshake, "handle_link_opened", "self._durable_epoch", "state.epoch"),
         not_with_fixed_master=NEEDS_ELECTIONS,
         test=f"{SCENARIOS}test_first_master_leads_again_if_it_dies_before_its_new_epoch_is_durable",
     ),
@@ -79,7 +79,7 @@ BUGS = (
     PlantedBug(
         "dial no peer while damage hides the membership",
         "R13",
-        edit(Raft, "_dial_all", "self._is_membership_hidden", "False"),
+        edit(Raft, "_dial_all", "self._had_membership and", "False and"),
         test=f"{SCENARIOS}test_node_whose_only_membership_is_corrupt_finds_its_peers_without_a_master",
     ),
     PlantedBug(

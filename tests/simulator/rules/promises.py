@@ -163,10 +163,7 @@ class PromiseRules:
             case LeaderCheckAck():
                 self._require_current_leader(link, message)
             case Hello():
-                sent = message.log_id, message.epoch, message.epoch_owner, message.member_urls
-                stored = process.log_id, process.epoch, process.vote, process.member_urls
-                is_accurate = sent == stored and message.committed_id >= process.known_commit_id
-                self._require(is_accurate, "a node knows what it has stored", stored, message)
+                self._check_hello(message)
             case Welcome():
                 self._require_durable(message.epoch, process.vote)
                 self._require_own_epoch()
@@ -174,6 +171,18 @@ class PromiseRules:
                 self._check_vote(message.epoch, message.candidate)
             case VoteResponse(is_granted=True, is_pre_vote=False):
                 self._check_vote(message.epoch, self._candidates[link])
+
+    def _check_hello(self, hello: Hello) -> None:
+        process, rule = self._process, "a node knows what it has stored"
+        stored = process.log_id, process.member_urls
+        is_accurate = (hello.log_id, hello.member_urls) == stored
+        is_accurate &= hello.committed_id >= process.known_commit_id
+        self._require(is_accurate, rule, stored, hello)
+        if process.pending_epoch_writes:
+            self._require_durable(hello.epoch)
+        else:
+            vote = process.epoch, process.vote
+            self._require((hello.epoch, hello.epoch_owner) == vote, rule, vote, hello)
 
     def _require_own_epoch(self) -> None:
         process = self._process
