@@ -116,7 +116,7 @@ def test_hello_says_how_far_a_log_with_losses_once_reached(committed, damaged_id
     assert hello.lost_through_id == lost_through_id
 
 
-def test_hello_announces_an_epoch_and_its_owner_only_once_they_are_durable() -> None:
+def test_hello_announces_an_epoch_only_once_it_is_durable() -> None:
     node = LoneNode().boot()
 
     def announced(link: str) -> tuple[int, str]:
@@ -127,7 +127,7 @@ def test_hello_announces_an_epoch_and_its_owner_only_once_they_are_durable() -> 
     node.ask_for_vote("c", 2)
     node.ask_for_vote("c", 3)
     assert announced("first") == (1, "a")
-    node.work()  # Only epoch 2 is stored.
+    node.finish_write()  # Only epoch 2 is stored.
     assert announced("second")[0] < 3
     node.resume_disk()
     assert announced("third") == (3, "c")

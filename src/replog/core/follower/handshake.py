@@ -68,9 +68,9 @@ class Handshake:
         self._idle_deadlines: dict[LinkId, Tick] = {}
         """The idle deadline of each inbound connection on which no leader has sent `Welcome`."""
         self._is_epoch_stored = True
-        self._durable_epoch, self._durable_owner = state.epoch, state.epoch_owner
-        """What `Hello` announces. A peer would adopt an epoch that a single voter is still storing.
-        After a crash, that voter would take the epoch for a successor's, and never lead again."""
+        self._durable_epoch, self._durable_epoch_owner = state.epoch, state.epoch_owner
+        """The epoch that `Hello` announces, which peers adopt. If a single voter crashed before it
+        had stored that epoch, it would mistake it for a successor's, and never lead again."""
         self._is_truncating = False
         self._report_count = 0
         """The number of `LogReport` messages sent on the current connection to the leader."""
@@ -101,7 +101,7 @@ class Handshake:
             state.node_id,
             state.log_id,
             self._durable_epoch,
-            self._durable_owner,
+            self._durable_epoch_owner,
             delay * TICK_S,
             state.member_urls,
             state.lost_through_id,
@@ -239,10 +239,10 @@ class Handshake:
         return None
 
     def handle_epoch_stored(self, epoch: Epoch) -> None:
-        """Allow the `LogReport`, and announce the epoch, if it is still the current one."""
+        """If the epoch is still current, allow the `LogReport` and use it in each later `Hello`."""
         if epoch == self._state.epoch:
             self._is_epoch_stored = True
-            self._durable_epoch, self._durable_owner = epoch, self._state.epoch_owner
+            self._durable_epoch, self._durable_epoch_owner = epoch, self._state.epoch_owner
 
     def restart_matching(self, out: list[Effect]) -> None:
         """Restart log matching on the leader's current link."""
