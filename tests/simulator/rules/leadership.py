@@ -85,6 +85,8 @@ class LeadershipRules:
     Attributes:
         members: The membership in effect, which applies as soon as the leader appends it.
         committed_number: The last of its batches that a majority has acknowledged.
+        due_id: The last id that it must have committed. After a change of the voters, the leader
+            counts again only at the next acknowledgement or sync, when a link may have closed.
     """
 
     def __init__(self, process: ObservedProcess) -> None:
@@ -94,7 +96,7 @@ class LeadershipRules:
         self._timeouts = derive_timeouts(node.world.election_timeouts_s[node.name])
         self._use_members(process.members, 0)
         self._previous_members, self._previous_number = process.members, 0
-        self.committed_number = 0
+        self.committed_number = self.due_id = 0
         self._was_alone = self.is_alone
         self.is_unelected = node.core.single_voter is not None
         self._takes_over = process.takes_over and not self.is_unelected
@@ -142,7 +144,7 @@ class LeadershipRules:
         streams = ((node, self._streams.get(link)) for link, node in self._process.peers.items())
         return {node: stream for node, stream in streams if stream and stream.stored}
 
-    def _count_copies(self) -> None:
+    def _count_copies(self, *, is_commit_due: bool = True) -> None:
         self._acknowledged_at = self._process.now
         stored = {
             node: self._numbers.get(stream.stored, 0)
@@ -150,6 +152,8 @@ class LeadershipRules:
             if stream.required_number is None
         }
         number = self.majority_value(stored, own=self._own_number)
+        if number and is_commit_due:
+            self.due_id = max(self.due_id, self._heads[number].last_id)
         if number > self.committed_number:
             self.committed_number, head = number, self._heads[number]
             if not self.is_alone:
@@ -360,7 +364,7 @@ class LeadershipRules:
             self._check_change(old, new)
         self._previous_members, self._previous_number = self.members, self._membership_number
         self._use_members(new, len(self._heads))
-        self._count_copies()  # Fewer voters may need fewer copies.
+        self._count_copies(is_commit_due=False)  # Other voters may already have enough copies.
         if len(old.voters) <= 1:
             self.started_at = self._quorum_heard_at = process.now
 

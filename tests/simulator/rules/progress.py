@@ -143,6 +143,6 @@ class ProgressRules:
         if process.node.core.single_voter is not None:
             committed_id = 0 if process.node.directory.is_taking_over else process.head.last_id
         else:
-            committed_id = leadership.committed_number and leadership.committed_head.last_id
+            committed_id = leadership.due_id
         rule = "a leader commits what a majority has stored"
         self._require(self._visible_id >= committed_id, rule, committed_id, self._visible_id)
