@@ -44,7 +44,7 @@ BUGS = (
     PlantedBug(
         "announce the epoch that a single voter is still storing",
         "P9",
-        edit(Handshake, "handle_link_opened", "self._durable_epoch", "state.epoch"),
+        edit(Handshake, "handle_link_opened", "self._durable_epoch,", "state.epoch,"),
         not_with_fixed_master=NEEDS_ELECTIONS,
         test=f"{SCENARIOS}test_first_master_leads_again_if_it_dies_before_its_new_epoch_is_durable",
     ),
