@@ -27,6 +27,8 @@ from tests.support.joined_cluster import JoinedCluster
 from tests.support.tools import needs
 from tests.support.waiting import DEADLINE_S, wait_until
 
+pytestmark = pytest.mark.slow
+
 GUIDE = (ROOT / "docs/guides/ingest.md").read_text()
 ROLES = {"admin": "admin", "shipper": "append", "narrow": "append:own-"}
 TOKENS = {name: f"test-token-of-{name}-0123456789" for name in ROLES}
@@ -107,7 +109,6 @@ def run_python_recipe(urls, topic, code=""):
     )
 
 
-@pytest.mark.slow
 def test_python_recipe_survives_a_burst_a_wrong_argument_and_invalid_text(urls):
     code = (
         'log.warning("%d", "x")\nfor n in range(5000): log.warning("caf\\udce9" if n == 9 else n)\n'
@@ -117,7 +118,6 @@ def test_python_recipe_survives_a_burst_a_wrong_argument_and_invalid_text(urls):
     assert len(wait_for_records(urls, "burst", 5002)) == 5002
 
 
-@pytest.mark.slow
 def test_python_logging_record_arrives_through_the_opentelemetry_sdk(urls):
     run_python_recipe(urls, "app")
     [record] = wait_for_records(urls, "app", 1)
@@ -143,7 +143,6 @@ def running_syslog_ng(directory, urls, log_path=None):
     )
 
 
-@pytest.mark.slow
 @needs("syslog-ng")
 def test_syslog_ng_ships_every_line_of_a_burst_with_its_time(urls, tmp_path):
     lines = [f'line "{number}"' for number in range(200)]
@@ -156,7 +155,6 @@ def test_syslog_ng_ships_every_line_of_a_burst_with_its_time(urls, tmp_path):
     assert "not UTF-8" in str(malformed)
 
 
-@pytest.mark.slow
 @needs("syslog-ng")
 def test_syslog_ng_ships_only_the_access_log_to_a_second_cluster(tmp_path):
     guide = (ROOT / "docs/guides/audit-log.md").read_text()
@@ -183,7 +181,6 @@ def test_syslog_ng_ships_only_the_access_log_to_a_second_cluster(tmp_path):
     assert [(one["by"], one["action"]) for one in records] == [("ann", "read_log"), ("ann", "trim")]
 
 
-@pytest.mark.slow
 @needs("syslog-ng")
 def test_syslog_ng_moves_on_from_a_node_that_hangs(tmp_path):
     (tmp_path / "input").write_text(f"{SYSLOG_HEADER}after\n")
@@ -213,7 +210,6 @@ def running_alertmanager(directory, urls, alerts):
         yield output
 
 
-@pytest.mark.slow
 @needs("prometheus-alertmanager")
 def test_alertmanager_burst_is_split_into_alerts(urls, tmp_path):
     names = [f'{number:03} "\n\x1b' for number in range(200)]
@@ -222,7 +218,6 @@ def test_alertmanager_burst_is_split_into_alerts(urls, tmp_path):
     assert sorted(alert["labels"]["alertname"] for alert in stored) == names
 
 
-@pytest.mark.slow
 @needs("prometheus-alertmanager")
 def test_senders_with_one_url_lose_nothing_while_their_node_hangs(tmp_path):
     hang_s = 12  # Longer than the default timeout of an OTLP exporter.
@@ -246,7 +241,6 @@ def test_senders_with_one_url_lose_nothing_while_their_node_hangs(tmp_path):
         assert "Failed to export" not in output()
 
 
-@pytest.mark.slow
 def test_records_survive_a_master_with_lower_limits_than_the_forwarding_node():
     limits = ["--message-bytes-max", "1000", "--batch-entries-max", "3"]
     records = ["a", "x" * 2000, *"bcdefgh", "y" * 500_000, "i"]
@@ -261,7 +255,6 @@ def test_records_survive_a_master_with_lower_limits_than_the_forwarding_node():
     assert stored == [*"abcdefghi"]
 
 
-@pytest.mark.slow
 def test_json_lines_with_basic_authentication_are_stored(urls):
     records = [{"date": 1700000000.123456, "log": text} for text in ("one", "two")]
     body = "".join(f"{json.dumps(record)}\n" for record in records).encode()
