@@ -5,6 +5,8 @@ from http.server import BaseHTTPRequestHandler
 from threading import Event, Thread
 from types import SimpleNamespace
 
+import botocore.loaders
+import botocore.session
 import pytest
 
 from replog.backup.bucket import UPLOAD_TIMEOUT_S_BY_BYTES_MIN, Bucket
@@ -16,13 +18,25 @@ from tests.support.seaweedfs import s3_environment
 from tests.support.variants import slow_except
 
 
+@pytest.fixture(scope="module")
+def model_loader():
+    """The loader of botocore's service models, which it would parse again for each bucket."""
+    return botocore.loaders.Loader()
+
+
 @pytest.fixture
-def open_bucket(monkeypatch):
+def open_bucket(monkeypatch, model_loader):
+    def new_session():
+        session = botocore.session.Session()
+        session.register_component("data_loader", model_loader)
+        return session
+
     def open_with(endpoint, **variables):
         for name, value in (s3_environment(endpoint) | variables).items():
             monkeypatch.setenv(name, value)
         return Bucket("s3://logs/orders")
 
+    monkeypatch.setattr("botocore.session.get_session", new_session)
     monkeypatch.setattr("botocore.endpoint.time", SimpleNamespace(sleep=lambda _: None))
     return open_with
 

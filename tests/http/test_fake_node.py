@@ -22,6 +22,8 @@ from tests.http.fake_node import URLS, FakeNode
 from tests.http.schema_check import api_schemas, schema_violations
 from tests.support.waiting import DEADLINE_S
 
+POLL_INTERVAL_S = 0.01
+
 
 @asynccontextmanager
 async def _fake(directory):
@@ -56,9 +58,9 @@ def _tolerate_slow_disks(monkeypatch):
     )
 
 
-async def _until_committed(node):
-    while (await node.read_point()).committed_id < 1:  # noqa: ASYNC110 - there is no event to wait for
-        await asyncio.sleep(0)
+async def _until_committed(node, last_id=1):
+    while (await node.read_point()).committed_id < last_id:  # noqa: ASYNC110 - there is no event to wait for
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
 @for_fake_and_real
@@ -124,11 +126,10 @@ async def test_started_append_completes_later_or_can_be_abandoned(start, tmp_pat
         node.begin_append(AppendCommand(hello, concern=1), None, outcomes.append)
         assert outcomes == []
         while not outcomes:  # noqa: ASYNC110 - a callback has no event
-            await asyncio.sleep(0)
+            await asyncio.sleep(POLL_INTERVAL_S)
         assert outcomes == [Stored(EntryId(1), EntryId(1), 1, 3)]
         waiting = node.begin_append(AppendCommand(hello, concern=3), None, outcomes.append)
-        while (await node.read_point()).committed_id < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        await _until_committed(node, 2)
         node.abandon(waiting)
         stop()
         assert isinstance(await node.append(AppendCommand(hello, concern=1)), Refused | Stored)

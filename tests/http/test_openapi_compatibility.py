@@ -6,9 +6,7 @@ import sys
 
 import pytest
 
-from replog.http.app import create_app
-from replog.http.routes.administration.openapi import openapi_document
-from tests.http.fake_node import FakeNode
+from tests.http.schema_check import api_document
 from tests.support.cluster import clean_environment
 from tests.support.previous_release import RELEASE_COMMITS, extract_previous_release
 
@@ -30,7 +28,7 @@ ALLOWED_CHANGES = {
 
 
 def current_document():
-    return json.loads(json.dumps(openapi_document(create_app(FakeNode()).routes)))
+    return json.loads(json.dumps(api_document()))
 
 
 def breaking_changes(old_document, new_document):

@@ -169,7 +169,8 @@ class Stream:
         if self.is_complete:
             raise EOFError("the stream ended")
         if self.headers.get("transfer-encoding") != "chunked":
-            self._receive_raw()
+            if not self._raw:  # The start of the body may have arrived with the headers.
+                self._receive_raw()
             self._body, self._raw = self._body + self._raw, b""
             return
         size = int(self._raw_until(b"\r\n"), 16)
