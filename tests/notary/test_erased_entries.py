@@ -19,6 +19,8 @@ from tests.support.cluster import MASTER, ProcessCluster, call
 from tests.support.previous_release import extract_previous_release
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass(frozen=True)
 class ErasedLog:
@@ -129,7 +131,6 @@ def test_search_finds_the_placeholder_and_not_the_text(log):
     assert (found("text"), found("erased")) == ([1, 2, 5, 7, 8], [3, 4, 6])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("entry_id", "ids", "erased"),
     [(5, [2, 5, 7], "entries 3 to 4, 6 were"), (2, [1, 2, 5], "entries 3 to 4 were")],
@@ -154,7 +155,6 @@ def test_export_of_an_erased_topic_fails_and_names_the_entries(log, tmp_path):
     assert (result.exit_code, "entries 4, 6 were erased" in result.stderr) == (1, True)
 
 
-@pytest.mark.slow
 def test_verifier_of_the_first_release_accepts_exports_from_before_and_after(log, tmp_path):
     verifier = runpy.run_path(extract_previous_release("1.0.0") / "replog/notary/verify.py")
     assert export(log, tmp_path / "later").exit_code == 0
@@ -164,7 +164,6 @@ def test_verifier_of_the_first_release_accepts_exports_from_before_and_after(log
         assert (code, f"1 to 8, of which {hidden} appear" in report) == (0, True), report
 
 
-@pytest.mark.slow
 def test_consent_covers_neither_a_later_erasure_nor_a_changed_entry(tmp_path):
     with ProcessCluster(tmp_path, secondaries=0).start_all() as cluster:
         url, notary = cluster.urls[0], tmp_path / "notary"
@@ -190,7 +189,6 @@ def test_consent_covers_neither_a_later_erasure_nor_a_changed_entry(tmp_path):
         assert invoke("export", tmp_path / "all", "--notary", notary, "--url", url).exit_code == 7
 
 
-@pytest.mark.slow
 def test_notary_refuses_an_erased_entry_with_the_hash_that_matches_any_entry(tmp_path, monkeypatch):
     with ProcessCluster(tmp_path, secondaries=0).start_all() as cluster:
         url = cluster.urls[0]

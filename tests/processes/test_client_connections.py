@@ -28,6 +28,8 @@ from tests.support.cluster import MASTER, ProcessCluster, call, clean_environmen
 from tests.support.patched import patch
 from tests.support.waiting import DEADLINE_S, wait_until, within_deadline
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
@@ -103,7 +105,6 @@ def sockets_of(service):
     return call("GET", f"{service}/sockets").json()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("route", ["burst", "burst-of-threads"])
 def test_service_keeps_few_connections_after_a_burst(service, route):
     limit = sockets_of(service) + IDLE_CONNECTIONS_MAX
@@ -111,7 +112,6 @@ def test_service_keeps_few_connections_after_a_burst(service, route):
     wait_until(lambda: sockets_of(service) <= limit, "the surplus is closed")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("route", "query"),
     [
@@ -229,7 +229,6 @@ async def test_follow_passes_a_trim_after_a_cancelled_wait(trimming_cluster, pol
         assert (await waiting).message == "match"
 
 
-@pytest.mark.slow
 async def test_paused_follow_passes_a_failover_and_a_trim(tmp_path, polled_ids):
     with ProcessCluster(tmp_path, failover=True) as cluster:
         for node in cluster.node.values():

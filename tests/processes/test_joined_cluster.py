@@ -20,7 +20,7 @@ from tests.support.previous_release import MixedCluster
 from tests.support.tools import needs
 from tests.support.waiting import DEADLINE_S, wait_until
 
-pytestmark = pytest.mark.xdist_group("joined_cluster")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("joined_cluster")]
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +49,6 @@ def reads(cluster, token, nodes="abc"):
     return {cluster.request(node, "GET", "/logs", token=token).status_code for node in nodes}
 
 
-@pytest.mark.slow
 def test_printed_environment_is_private_and_connects_a_program(shared, tmp_path):
     file = tmp_path / "orders.env"
     file.touch(0o644)
@@ -65,7 +64,6 @@ def test_printed_environment_is_private_and_connects_a_program(shared, tmp_path)
     assert environment["REPLOG_TOKEN"] not in listing + shared.explain()
 
 
-@pytest.mark.slow
 def test_confirmed_revocation_has_closed_streams_and_applies_to_every_node(shared):
     token = create(shared, "job", "read")
     assert reads(shared, token) == {200}
@@ -150,7 +148,6 @@ def test_open_token_file_lets_nobody_manage_tokens_and_its_tokens_can_be_revoked
     file.write_text(original)
 
 
-@pytest.mark.slow
 def test_node_that_was_down_never_accepts_a_token_that_was_revoked_meanwhile(own):
     old, master = create(own, "old", "read"), own.node["a"]
     master.end(signal.SIGKILL)
@@ -164,7 +161,6 @@ def test_node_that_was_down_never_accepts_a_token_that_was_revoked_meanwhile(own
     wait_until(lambda: reads(own, new, "a") == {200}, "a serves the new token")
 
 
-@pytest.mark.slow
 def test_node_that_starts_alone_serves_after_a_wait_and_only_its_own_token_can_revoke(own):
     token = create(own, "job", "read")
     for node in own.node.values():
@@ -181,7 +177,6 @@ def test_node_that_starts_alone_serves_after_a_wait_and_only_its_own_token_can_r
     assert wait_until(lambda: reads(own, token, "b") - {503}, "b serves") == {401}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--new",)])
 def test_replaced_first_machine_copies_the_log_and_the_tokens(own, options):
     assert own.run("append", "kept").returncode == 0
@@ -194,7 +189,6 @@ def test_replaced_first_machine_copies_the_log_and_the_tokens(own, options):
     assert "kept" in own.request("a", "GET", "/logs").text
 
 
-@pytest.mark.slow
 def test_ca_is_replaced_on_running_nodes(own):
     ca = CertificateAuthority.create()
     own.tls = ssl.create_default_context(cadata=ca.certificate_pem.decode())
@@ -212,7 +206,6 @@ def test_ca_is_replaced_on_running_nodes(own):
     own.wait_healthy()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("failover", [True, False])
 def test_cluster_of_the_first_release_adopts_shared_tokens_node_by_node(tmp_path, failover):
     with MixedCluster(
@@ -251,7 +244,6 @@ def test_cluster_of_the_first_release_adopts_shared_tokens_node_by_node(tmp_path
         assert wait_until(lambda: {status("secondary-2")} - {503}, "it serves") == {401}
 
 
-@pytest.mark.slow
 @needs("curl")
 @pytest.mark.parametrize("has_ca_file", [False, True])
 def test_cheat_examples_use_the_token_and_the_ca(shared, tmp_path, has_ca_file):
@@ -266,7 +258,6 @@ def test_cheat_examples_use_the_token_and_the_ca(shared, tmp_path, has_ca_file):
     assert "role" in json.loads(output)
 
 
-@pytest.mark.slow
 def test_first_master_reports_the_client_url_of_a_node_that_starts_late(tmp_path):
     with ProcessCluster(tmp_path, failover=True) as cluster:
         late = cluster.node["secondary-2"]

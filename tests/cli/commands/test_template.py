@@ -4,14 +4,13 @@ import sys
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
-from replog.cli.main import app
+from tests.cli.runner import invoke
 from tests.support.launching import ROOT
 
 
 def template(*arguments):
-    return CliRunner().invoke(app, ["template", *arguments])
+    return invoke("template", *arguments)
 
 
 def test_every_deployment_file_is_listed():

@@ -281,20 +281,22 @@ def test_accepted_batch_grows_less_in_the_log_than_the_limits_assume(entries, *,
 # --- memory use -----------------------------------------------------------------------------
 
 MANY = 300_000
-HUGE_ENTRIES = [
-    b'{"other":[' + b"{}," * MANY + b"0]}",
-    b'{"message":"\\ud800","key":[' + b"{}," * MANY + b"0]}",
-    b'{"message":"x"' + b',"key":""' * MANY + b"}",
-    b"{" + b",".join(b'"%d":1' % i for i in range(MANY)) + b"}",
-    b"[" + b"{}," * MANY + b"0]",
-]
+HUGE_ENTRIES = {
+    "unknown field": lambda: b'{"other":[' + b"{}," * MANY + b"0]}",
+    "array as key": lambda: b'{"message":"\\ud800","key":[' + b"{}," * MANY + b"0]}",
+    "repeated field": lambda: b'{"message":"x"' + b',"key":""' * MANY + b"}",
+    "many fields": lambda: b"{" + b",".join(b'"%d":1' % i for i in range(MANY)) + b"}",
+    "array": lambda: b"[" + b"{}," * MANY + b"0]",
+}
+"""The entries are built on demand, because every worker imports this module."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_ndjson", [False, True])
-@pytest.mark.parametrize("entry", HUGE_ENTRIES)
-def test_invalid_entry_is_refused_without_building_its_objects(entry, *, is_ndjson):
+@pytest.mark.parametrize("kind", HUGE_ENTRIES)
+def test_invalid_entry_is_refused_without_building_its_objects(kind, *, is_ndjson):
     """As Python objects, 4 MiB of such JSON need 100 MB and block the event loop for 0.4 s."""
+    entry = HUGE_ENTRIES[kind]()
     body = entry if is_ndjson else b"[" + entry + b"]"
     assert _peak_allocation(lambda: refused(body, is_ndjson=is_ndjson)) < 3 * len(body)
 
