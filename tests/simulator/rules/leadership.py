@@ -85,8 +85,8 @@ class LeadershipRules:
     Attributes:
         members: The membership in effect, which applies as soon as the leader appends it.
         committed_number: The last of its batches that a majority has acknowledged.
-        due_id: The last id that it must have committed. After a change of the voters, the leader
-            counts again only at the next acknowledgement or sync, when a link may have closed.
+        due_id: The last id that it must have committed by now. A change of the voters does not
+            raise it, because the leader counts again only at the next acknowledgement or sync.
     """
 
     def __init__(self, process: ObservedProcess) -> None:
@@ -195,7 +195,7 @@ class LeadershipRules:
                 self._lease_numbers = {holder: one for holder, one in leases if one < number}
                 if self._membership_number == number:
                     self._use_members(self._previous_members, self._previous_number)
-                    self._count_copies()
+                    self._count_copies(is_commit_due=False)
             case MembersChanged(members):  # A single voter also adopts and repairs batches.
                 self._use_members(members, self._membership_number)
                 self._count_copies()
