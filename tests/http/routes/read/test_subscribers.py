@@ -195,6 +195,8 @@ def test_read_that_fails_after_its_subscriber_left_is_neither_logged_nor_cached(
         node.damaged_id = None
         assert (await subscribers.read_chunk(next_id)).next_id == 3
 
+    gc.collect()  # The garbage of earlier tests must not log its errors here.
+    caplog.clear()
     _run(scenario, "a", "b")
     gc.collect()  # A task reports an unretrieved exception when it is freed.
     assert [record.message for record in caplog.records if record.name == "asyncio"] == []
