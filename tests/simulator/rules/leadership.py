@@ -85,8 +85,8 @@ class LeadershipRules:
     Attributes:
         members: The membership in effect, which applies as soon as the leader appends it.
         committed_number: The last of its batches that a majority has acknowledged.
-        due_id: The last id that it must have committed by now. A change of the voters does not
-            raise it, because the leader counts again only at the next acknowledgement or sync.
+        due_id: The last id that it must have committed by now. Appending or rolling back a
+            membership does not raise it: the leader recounts at the next acknowledgement or sync.
     """
 
     def __init__(self, process: ObservedProcess) -> None:
