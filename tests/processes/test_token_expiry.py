@@ -18,7 +18,7 @@ from tests.support.previous_release import MixedCluster
 from tests.support.skips import require
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.xdist_group("token_expiry")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("token_expiry")]
 
 DAY_S = 86_400
 
@@ -83,7 +83,6 @@ def test_invalid_expiry_creates_no_token(shared):
     assert listed(shared, "invalid") == []
 
 
-@pytest.mark.slow
 def test_command_creates_and_lists_a_token_that_expires(shared):
     start = datetime.now(UTC).replace(microsecond=0)
     environment = shared.create_token("ann", "read", "--expires", "90d")
@@ -96,7 +95,6 @@ def test_command_creates_and_lists_a_token_that_expires(shared):
     assert [(row["revoked"], row["expired"]) for row in listed(shared, "ann")] == [(True, False)]
 
 
-@pytest.mark.slow
 def test_token_is_reported_before_it_expires_and_never_comes_back(tmp_path):
     require(FAKETIME)
     cluster = JoinedCluster(tmp_path)
@@ -141,7 +139,6 @@ def test_token_is_reported_before_it_expires_and_never_comes_back(tmp_path):
         assert statuses(cluster, long["token"]) == statuses(cluster, short["token"]) == {401}
 
 
-@pytest.mark.slow
 def test_expiry_needs_upgraded_nodes_and_a_rollback_does_not_remove_it(tmp_path):
     def status(node, token):
         return call("GET", f"{cluster.url(node)}/logs", token=token, tls=cluster.tls).status_code
