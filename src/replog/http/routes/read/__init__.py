@@ -2,7 +2,6 @@
 
 route          `GET /logs` and `GET /logs/{id}`; start here
 request        parses the path, query and headers of a read
-conditions     parses the conditions of `where`
 openapi        describes the reads in the OpenAPI document
 stream         `GET /logs/stream`
 stream_format  Server-Sent Events and NDJSON

@@ -1,6 +1,6 @@
-"""Parse the conditions of the parameter `where`.
+"""Parse the conditions of `where`, for a node and for the commands.
 
-The first `=` ends the operator, so nothing after it can change what a condition asks. Only a
+PURE. The first `=` ends the operator, so nothing after it can change what a condition asks. Only a
 condition without any `=` can have the operator `<` or `>`, because `a>b=c` names the key `a>b`.
 """
 
@@ -10,8 +10,6 @@ import re
 from collections import defaultdict
 from collections.abc import Sequence
 
-from replog.http.bodies.json_body import quote_for_error
-from replog.http.problems import HttpError, http_error
 from replog.storage.reading.field_conditions import RANGE_OPERATORS, FieldCondition, Operator
 
 _ANY_OF = "|="
@@ -39,8 +37,21 @@ _SECOND_OPERATOR = re.compile(rf"^[<>]|{_CONJUNCTION}[^<>=]{{0,100}}[<>=]")
 """Matches a bound such as that of `n>=1 AND n<=5`, which would silently be compared as text."""
 
 
+class ConditionError(ValueError):
+    """The condition `text` is invalid.
+
+    Attributes:
+        reason: a clause that can follow "but", without a final period.
+        may_be_literal: the path could be a real key, which a literal condition would find.
+    """
+
+    def __init__(self, text: str, reason: str, *, may_be_literal: bool = False) -> None:
+        super().__init__(f"{text}: {reason}")
+        self.text, self.reason, self.may_be_literal = text, reason, may_be_literal
+
+
 def parse_conditions(texts: Sequence[str], *, is_literal: bool) -> tuple[FieldCondition, ...]:
-    """Return the conditions that must all hold. Raises: HttpError.
+    """Return the conditions that must all hold. Raises: ConditionError.
 
     A condition that is given twice is literal too, because older nodes refuse `syntax`.
     """
@@ -52,7 +63,7 @@ def parse_conditions(texts: Sequence[str], *, is_literal: bool) -> tuple[FieldCo
             conditions.append(FieldCondition(path, value))
             literal_paths.add(path)
         elif is_literal:
-            raise _refusal(text, "syntax=literal has no operator except =. Write PATH=VALUE")
+            raise ConditionError(text, "syntax=literal has no operator except =. Write PATH=VALUE")
         else:
             path, operator, value = _split(text)
             if operator == _ANY_OF:
@@ -62,7 +73,7 @@ def parse_conditions(texts: Sequence[str], *, is_literal: bool) -> tuple[FieldCo
     for path, (first, *others) in choices.items():
         if f"{path}|" in literal_paths:
             reason = "another of its values is given twice, which makes | part of the key"
-            raise _refusal(f"{path}|={first}", f"{reason}. Give each value once")
+            raise ConditionError(f"{path}|={first}", f"{reason}. Give each value once")
         conditions.append(FieldCondition(path, first, tuple(others)))
     return tuple(conditions)
 
@@ -74,14 +85,11 @@ def _split(text: str) -> tuple[str, str, str]:
     path, operator, value = match.groups()
     for pattern, reason in _UNSUPPORTED_PATHS:
         if pattern.search(path):
-            raise _refusal(
-                text,
-                f"{reason}. Write PATH=VALUE, such as user.id=42 or status>=400. If a key really "
-                "has this name, use = and add syntax=literal, or give the condition twice",
-            )
+            advice = "Write PATH=VALUE, such as user.id=42 or status>=400"
+            raise ConditionError(text, f"{reason}. {advice}", may_be_literal=True)
     # Otherwise the bound `a!=b` in `n>a!=b` would become an operator.
     if operator != "=" and re.search("[<>]", path + value if operator in "<>" else path):
-        raise _refusal(text, f"a condition has one operator, and {_OPERATORS_RULE}")
+        raise ConditionError(text, f"a condition has one operator, and {_OPERATORS_RULE}")
     return path, operator, value
 
 
@@ -91,11 +99,11 @@ def _interpret(text: str, path: str, operator: Operator, value: str) -> FieldCon
     meanings = _meanings(value)
     if operator in RANGE_OPERATORS:
         if _SECOND_OPERATOR.search(value):
-            raise _refusal(text, _CONJUNCTION_RULE)
+            raise ConditionError(text, _CONJUNCTION_RULE)
         if not value.strip(" =") or len(meanings) > 1:
             example = f"{path}{operator.value}{meanings[-1].strip(' =') or 400}"
             reason = "a range needs a bound without quotes or spaces around it"
-            raise _refusal(text, f"{reason}, such as {quote_for_error(example)}")
+            raise ConditionError(text, f'{reason}, such as "{example}"')
     return FieldCondition(path, value, meanings[1:], operator)
 
 
@@ -110,8 +118,3 @@ def _meanings(value: str) -> tuple[str, ...]:
 
 def _unquote(value: str) -> str:
     return value[1:-1] if len(value) > 1 and value[0] == value[-1] and value[0] in "\"'" else value
-
-
-def _refusal(text: str, reason: str) -> HttpError:
-    detail = f"The parameter where is {quote_for_error(text)}, but {reason}."
-    return http_error("bad-parameter", detail, parameter="where")
