@@ -85,6 +85,12 @@ def mutants_of(module: str) -> Iterator[Mutant]:
             )
 
 
+def function_names(module: str) -> set[str]:
+    """Return the names of a module's functions and methods, without their classes."""
+    tree = ast.parse(inspect.getsource(importlib.import_module(module)))
+    return {function.name for _, function in _functions(tree)}
+
+
 def _functions(
     parent: ast.Module | ast.ClassDef, prefix: str = ""
 ) -> Iterator[tuple[str, Function]]:

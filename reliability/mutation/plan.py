@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from reliability.mutation.mutants import Mutant, mutants_of
+from reliability.mutation.mutants import Mutant, function_names, mutants_of
 
 
 class Scope(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -52,6 +52,14 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def mutants(self) -> Iterator[Mutant]:
         for module, scope in self.modules.items():
             yield from filter(scope.includes, mutants_of(module))
+
+    def unmatched_patterns(self) -> Iterator[str]:
+        """Yield each pattern that matches no function, as after a rename, with its module."""
+        for module, scope in self.modules.items():
+            names = function_names(module)
+            for pattern in (*scope.only, *scope.without):
+                if not any(fnmatchcase(name, pattern) for name in names):
+                    yield f"{pattern} in {module}"
 
     def accepted(self) -> dict[str, str]:
         """Return "equivalent" or "harmless" for the name of each accepted survivor."""

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from reliability.mutation.plan import Plan
+from reliability.mutation.__main__ import main
+from reliability.mutation.plan import Plan, Scope
 
 ROOT = Path(__file__).parents[2]
 
@@ -73,9 +74,19 @@ def test_run_stops_if_a_test_fails_without_a_mutant(tmp_path: Path) -> None:
     assert "test_vote fails without a mutant" in done.stdout
 
 
+@pytest.mark.parametrize("key", ["only", "without"])
+def test_run_stops_if_a_scope_names_a_missing_function(key, monkeypatch) -> None:
+    plan = Plan(tests=(), modules={"json": Scope(**{key: ("load*", "renamed")})})
+    monkeypatch.setattr(Plan, "of_package", lambda _: plan)
+    monkeypatch.setattr(sys, "argv", ["mutation", "core"])
+    with pytest.raises(SystemExit, match=r"do not exist: renamed in json$"):
+        main()
+
+
 @pytest.mark.parametrize("package", ["core", "node"])
-def test_every_accepted_survivor_is_a_mutant(package: str) -> None:
+def test_plan_names_only_functions_and_mutants_that_exist(package: str) -> None:
     plan = Plan.of_package(package)
+    assert list(plan.unmatched_patterns()) == []
     names = [mutant.name for mutant in plan.mutants()]
     assert len(set(names)) == len(names)
     assert plan.accepted().keys() <= set(names)
