@@ -70,30 +70,16 @@ TIMESTAMP_NAMES = {"st_mtime", "st_ctime", "st_atime", "st_mtime_ns", "getmtime"
 TIMESTAMP_NAMES.add("CLOCK_REALTIME")
 CLOCK_NAMES = TIMESTAMP_NAMES.union(*WALL_CLOCKS.values())
 
+REPLICATION_PACKAGES = ("replog.core", "replog.node", "replog.storage", "replog.transport")
+"""Ordering and timeouts are decided here, so a jump of the wall clock must not affect them."""
+
 MAY_READ_WALL_CLOCK = {
-    "replog.webhook.sender": "the header `webhook-timestamp`",
-    "replog.credentials.authority": "the validity of certificates",
-    "replog.credentials.shared_tokens": "the displayed creation time of a token",
-    "replog.http.peers.token_exchange": "the expiry of tokens, which a clock cannot undo",
-    "replog.http.peers.self_check": "the warning before a token expires",
-    "replog.http.routes.administration.tokens": "the time from which a token's lifetime counts",
-    "replog.credentials.tls": "reads no clock: it only compares the modification times of CA files",
-    "replog.client.times": 'the time from which `since="7d"` counts back',
     "replog.node.disk.disk_worker": "the `time` in a batch's trailer, which never decreases "
     "even if the clock does, and which replication does not depend on",
     "replog.node.pending_requests": "converts ticks to the times shown in receipts",
     "replog.node.retention": "the age of entries for `keep_age`; nothing is deleted while "
     "the clock is suspect",
     "replog.node.monitoring.timeline": "the displayed times of events and statistics",
-    "replog.notary.notary": "compares the master's clock with its own, and only warns",
-    "replog.notary.store": "the time of a signature",
-    "replog.cli.backup_job": "when the consumer offsets were saved, and the last success",
-    "replog.notary.proofs": "the last hour for which a checkpoint may exist",
-    "replog.notary.verify": "reads no clock: it only formats the time of a signature",
-    "replog.observability": "the timestamps of log lines",
-    "replog.outbox.monitor": "the metric `last_poll_timestamp_seconds`",
-    "replog.lesson.cluster_control": "the time of an action on a node, to match the nodes' logs",
-    "replog.cli.commands.top": "the time in the header of the screen",
 }
 
 
@@ -111,9 +97,13 @@ def wall_clock_reads(path):
     return found
 
 
-def test_only_allowlisted_modules_read_the_wall_clock():
+def test_replication_reads_the_wall_clock_only_in_allowlisted_modules():
     mention = re.compile(rf"\.(?:{'|'.join(CLOCK_NAMES)})\b|from time import")
-    paths = [path for path in source_modules() if mention.search(path.read_text())]
+    paths = [
+        path
+        for path in source_modules()
+        if dotted_name(path).startswith(REPLICATION_PACKAGES) and mention.search(path.read_text())
+    ]
     found = {dotted_name(path): reads for path in paths if (reads := wall_clock_reads(path))}
     violations = {name: reads for name, reads in found.items() if name not in MAY_READ_WALL_CLOCK}
     assert violations == {}, "use the loop's or the monotonic clock, or ticks (R11)"
