@@ -11,6 +11,7 @@ import shutil
 import signal
 import ssl
 import subprocess
+from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
@@ -214,7 +215,89 @@ class Node:
         return sorted((self.data / "segments").glob("*"))
 
 
-class ProcessCluster:
+class NodeProcesses(ABC):
+    """The waits and the cleanup of a cluster of `Node`s, however they were configured."""
+
+    node: Mapping[str, Node]
+    nodes: tuple[str, ...]
+    tls: ssl.SSLContext
+
+    @abstractmethod
+    def request(
+        self, node: str, method: str, path: str, *, timeout_s: float = DEADLINE_S
+    ) -> httpx2.Response:
+        """Make one request to `node`, with the cluster's token and CA."""
+
+    def url(self, node: str) -> str:
+        return self.node[node].url
+
+    def close(self) -> None:
+        for node in self.node.values():
+            if node.process is not None:
+                with suppress(ProcessLookupError):
+                    node.process.send_signal(signal.SIGCONT)
+                    node.process.kill()
+                node.process.wait()
+
+    def explain(self) -> str:
+        return "\n".join(
+            f"--- {node.name} ({'up' if node.is_running else 'exited'})\n{node.output()[-2500:]}"
+            for node in self.node.values()
+        )
+
+    def wait_ready(self, node: str, probe: str = "/readyz") -> None:
+        is_ready = partial(responds, f"{self.url(node)}{probe}", tls=self.tls)
+        wait_until(is_ready, f"{node} is ready", explain=self.explain)
+
+    def wait_voting(self, *nodes: str) -> None:
+        """Wait until these nodes (default: all) know that they vote in a committed membership.
+
+        Until then, secondaries refuse appends, and a membership change is refused or may be undone.
+        """
+        for node in nodes or self.nodes:
+            wait_until(partial(self._is_voter, node), f"{node} votes", explain=self.explain)
+
+    def wait_for_master(self) -> str:
+        """Wait until a node accepts appends as the master, and return its name.
+
+        With failover, a stall on a busy machine can cause an election at any time, so tests ask
+        instead of assuming `MASTER`. A master that has not yet heard of its successor is ignored.
+        """
+        return wait_until(self._find_master, "a node is the master", explain=self.explain)
+
+    def _is_voter(self, node: str) -> bool:
+        health = self._get_json(node, "/health")
+        if health is None or health["voting"] is None:
+            return False
+        members = self._get_json(node, "/members")
+        return (
+            members is not None
+            and bool(members["committed"])
+            and any(row["node_id"] == health["node_id"] and row["vote"] for row in members["nodes"])
+        )
+
+    def _find_master(self) -> str | None:
+        reports = {
+            node: health for node in self.nodes if (health := self._get_json(node, "/health"))
+        }
+        epoch = max((health["epoch"] or 0 for health in reports.values()), default=0)
+        for node, health in reports.items():
+            if (health["role"], health["status"], health["epoch"]) == ("master", "ok", epoch):
+                return node
+        return None
+
+    def _get_json(self, node: str, path: str) -> dict | None:
+        """Return the body of the node's response, or None if it is down or does not respond."""
+        if not self.node[node].is_running:
+            return None
+        try:
+            response = self.request(node, "GET", path, timeout_s=PROBE_TIMEOUT_S)
+        except httpx2.TransportError:
+            return None
+        return response.raise_for_status().json()
+
+
+class ProcessCluster(NodeProcesses):
     """A `Cluster` of processes. Nothing runs until it is started.
 
     Args:
@@ -288,18 +371,7 @@ class ProcessCluster:
     ) -> None:
         self.close()
 
-    def close(self) -> None:
-        for node in self.node.values():
-            if node.process is not None:
-                with suppress(ProcessLookupError):
-                    node.process.send_signal(signal.SIGCONT)
-                    node.process.kill()
-                node.process.wait()
-
     # --- the Cluster interface --------------------------------------------------------------
-
-    def url(self, node: str) -> str:
-        return self.node[node].url
 
     def request(
         self,
@@ -334,12 +406,6 @@ class ProcessCluster:
     def directories(self) -> Iterator[Mapping[str, Path]]:
         yield {name: node.data for name, node in self.node.items()}
 
-    def explain(self) -> str:
-        return "\n".join(
-            f"--- {node.name} ({'up' if node.is_running else 'exited'})\n{node.output()[-2500:]}"
-            for node in self.node.values()
-        )
-
     # --- conveniences -----------------------------------------------------------------------
 
     def start_all(self) -> Self:
@@ -350,56 +416,8 @@ class ProcessCluster:
             self.wait_ready(node)
         return self
 
-    def wait_ready(self, node: str, probe: str = "/readyz") -> None:
-        is_ready = partial(responds, f"{self.url(node)}{probe}", tls=self.tls)
-        wait_until(is_ready, f"{node} is ready", explain=self.explain)
-
-    def wait_voting(self, *nodes: str) -> None:
-        """Wait until these nodes (default: all) know that they vote in a committed membership.
-
-        Until then, secondaries refuse appends, and a membership change is refused or may be undone.
-        """
-        for node in nodes or self.nodes:
-            wait_until(partial(self._is_voter, node), f"{node} votes", explain=self.explain)
-
     def current_master(self) -> str:
-        """Wait until a node accepts appends as the master, and return its name.
-
-        With failover, a stall on a busy machine can cause an election at any time, so tests ask
-        instead of assuming `MASTER`. A master that has not yet heard of its successor is ignored.
-        """
-        return wait_until(self._find_master, "a node is the master", explain=self.explain)
-
-    def _is_voter(self, node: str) -> bool:
-        health = self._get_json(node, "/health")
-        if health is None or health["voting"] is None:
-            return False
-        members = self._get_json(node, "/members")
-        return (
-            members is not None
-            and bool(members["committed"])
-            and any(row["node_id"] == health["node_id"] and row["vote"] for row in members["nodes"])
-        )
-
-    def _find_master(self) -> str | None:
-        reports = {
-            node: health for node in self.nodes if (health := self._get_json(node, "/health"))
-        }
-        epoch = max((health["epoch"] or 0 for health in reports.values()), default=0)
-        for node, health in reports.items():
-            if (health["role"], health["status"], health["epoch"]) == ("master", "ok", epoch):
-                return node
-        return None
-
-    def _get_json(self, node: str, path: str) -> dict | None:
-        """Return the body of the node's response, or None if it is down or does not respond."""
-        if not self.node[node].is_running:
-            return None
-        try:
-            response = self.request(node, "GET", path, timeout_s=PROBE_TIMEOUT_S)
-        except httpx2.TransportError:
-            return None
-        return response.raise_for_status().json()
+        return self.wait_for_master()
 
 
 def call(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import ssl
 import subprocess
 from contextlib import chdir
@@ -14,9 +13,9 @@ import httpx2
 from replog import Client
 from replog.testing import free_ports
 from tests.cli.runner import invoke
-from tests.support.cluster import Node, call, clean_environment, replog, responds
+from tests.support.cluster import Node, NodeProcesses, call, clean_environment, replog, responds
 from tests.support.launching import launch
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 
 class JoinedNode(Node):
@@ -37,7 +36,7 @@ class JoinedNode(Node):
         self.process = launch(arguments, environment, self.log_path, program=self.program)
 
 
-class JoinedCluster:
+class JoinedCluster(NodeProcesses):
     """The nodes `a`, `b` and `c`, which run inside the context. `a` creates the log.
 
     Attributes:
@@ -70,14 +69,16 @@ class JoinedCluster:
             self.admin = self.create_token("me", "admin", "--config", self.node["a"].config)
             self.wait_healthy()
         except BaseException:
-            self.__exit__()
+            self.close()
             raise
         return self
 
     def __exit__(self, *exception: object) -> None:
-        for node in self.node.values():
-            if node.is_running:
-                node.end(signal.SIGKILL)
+        self.close()
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        return tuple(self.node)
 
     @property
     def urls(self) -> list[str]:
@@ -99,11 +100,18 @@ class JoinedCluster:
         return dict(line.split("=", 1) for line in done.stdout.splitlines())
 
     def request(
-        self, node: str, method: str, path: str, *, token: str = "", body: str | None = None
+        self,
+        node: str,
+        method: str,
+        path: str,
+        *,
+        token: str = "",
+        body: str | None = None,
+        timeout_s: float = DEADLINE_S,
     ) -> httpx2.Response:
         """Send a request with `token`, or else with the administrator's."""
         url, token = self.node[node].url + path, token or self.admin["REPLOG_TOKEN"]
-        return call(method, url, body=body, token=token, tls=self.tls)
+        return call(method, url, body=body, timeout_s=timeout_s, token=token, tls=self.tls)
 
     def client(self) -> Client:
         """Return a client with the administrator's token."""
@@ -111,20 +119,10 @@ class JoinedCluster:
         return Client(admin["REPLOG_URL"], token=admin["REPLOG_TOKEN"], ca=admin["REPLOG_CA"])
 
     def current_master(self) -> JoinedNode:
-        def find() -> JoinedNode | None:
-            for name, node in self.node.items():
-                if (
-                    node.is_running
-                    and self.request(name, "GET", "/health").json()["role"] == "master"
-                ):
-                    return node
-            return None
-
-        return wait_until(find, "a node is the master", explain=self.explain)
+        return self.node[self.wait_for_master()]
 
     def wait_live(self, node: str) -> None:
-        url = f"{self.node[node].url}/livez"
-        wait_until(lambda: responds(url, tls=self.tls), f"{node} responds", explain=self.explain)
+        self.wait_ready(node, "/livez")
 
     def wait_healthy(self) -> None:
         """Wait until every node is a healthy voter, and has caught up."""
@@ -138,6 +136,3 @@ class JoinedCluster:
             return len(voters) == len(self.node)
 
         wait_until(is_healthy, "all nodes are healthy voters", explain=self.explain)
-
-    def explain(self) -> str:
-        return "".join(f"\n--- {name}\n{node.output()[-3000:]}" for name, node in self.node.items())
