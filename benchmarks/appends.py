@@ -7,13 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 import uvloop
 
 from benchmarks.events import next_request
-from benchmarks.load import HttpExchange, Round, closed_loop
+from benchmarks.load import Round, closed_loop
 from benchmarks.nodes import running_cluster
 from benchmarks.report import Summary, summarize, table
 from tests.support.cluster import ProcessCluster
@@ -67,7 +66,6 @@ def memory_mb(cluster: ProcessCluster) -> dict[str, float]:
 def measure_appends(
     directory: Path, *, clients: Sequence[int], rounds: int, seconds: float
 ) -> AppendReport:
-    exchange = partial(HttpExchange, next_request)
     results: dict[int, list[Round]] = {count: [] for count in clients}
     with running_cluster(directory) as cluster:
         port = cluster.master.port
@@ -75,7 +73,9 @@ def measure_appends(
 
         def run_round(count: int, duration_s: float) -> Round:
             result = uvloop.run(
-                closed_loop("127.0.0.1", port, clients=count, seconds=duration_s, exchange=exchange)
+                closed_loop(
+                    "127.0.0.1", port, clients=count, seconds=duration_s, next_request=next_request
+                )
             )
             if result.failures or not result.latencies_s:
                 raise SystemExit(

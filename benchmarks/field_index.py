@@ -10,7 +10,7 @@ from pathlib import Path
 from statistics import median
 
 from benchmarks.events import next_request
-from benchmarks.load import HttpExchange, Round, closed_loop
+from benchmarks.load import Round, closed_loop
 from benchmarks.machine import process_cpu_s
 from benchmarks.nodes import INDEXING_DEADLINE_S, linked_copy, running_node
 from benchmarks.peers import BenchmarkError
@@ -76,7 +76,7 @@ def _append(node: Node, seconds: float) -> Round:
             node.port,
             clients=1,
             seconds=seconds,
-            exchange=lambda: HttpExchange(next_request),
+            next_request=next_request,
         )
     )
     if result.failures:

@@ -15,6 +15,7 @@ import shutil
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
+from http import HTTPStatus
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -23,11 +24,11 @@ import uvloop
 
 from benchmarks import nodes
 from benchmarks.events import event_request, next_event, old_log
-from benchmarks.load import HttpExchange, Round, closed_loop
+from benchmarks.load import Round, closed_loop
 from benchmarks.peers.processes import cpu_s
 from benchmarks.report import markdown_table, two_digits
 from tests.support.cluster import Node, replog
-from tests.support.connection import content_length
+from tests.support.connection import content_length, status_code
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.waiting import wait_until
 
@@ -121,7 +122,7 @@ def application_requests(token: str) -> Iterator[bytes]:
 async def append_steadily(
     cluster: JoinedCluster,
     node: Node,
-    exchange: HttpExchange,
+    next_request: Callable[[], bytes],
     *,
     per_second: float,
     seconds: float,
@@ -142,10 +143,10 @@ async def append_steadily(
             if (pause_s := due_at - time.perf_counter()) > 0:
                 await asyncio.sleep(pause_s)
                 due_at = time.perf_counter()  # The timer is accurate only to a millisecond.
-            writer.write(exchange.next_request())
+            writer.write(next_request())
             head = await reader.readuntil(b"\r\n\r\n")
             body = await reader.readexactly(content_length(head))
-            if not exchange.is_success(head):
+            if status_code(head) != HTTPStatus.OK:
                 raise SystemExit(f"an append failed with {head!r} {body!r}")
             result.latencies_s.append(time.perf_counter() - due_at)
 
@@ -160,14 +161,14 @@ async def append_steadily(
 def load_table(cluster: JoinedCluster, seconds: float) -> str:
     master, pids = cluster.current_master(), [node.pid for node in cluster.node.values()]
     token = cluster.create_token("shop", "append")["REPLOG_TOKEN"]
-    exchange = HttpExchange(application_requests(token).__next__)
+    next_request = application_requests(token).__next__
 
     def steady(**options):
-        return append_steadily(cluster, master, exchange, **options)
+        return append_steadily(cluster, master, next_request, **options)
 
     def peak(**options):
         address = master.host, master.port
-        return closed_loop(*address, exchange=lambda: exchange, tls=cluster.tls, **options)
+        return closed_loop(*address, next_request=next_request, tls=cluster.tls, **options)
 
     def row(title: str, load: Callable, **options: float) -> list[str]:
         bytes_before, cpu_before_s = _log_bytes(master), {}

@@ -31,7 +31,7 @@ from msgspec import structs
 
 from benchmarks import nodes
 from benchmarks.events import next_request
-from benchmarks.load import HttpExchange, closed_loop
+from benchmarks.load import closed_loop
 from benchmarks.report import table
 from replog import Client, NodeStatus
 from replog.credentials.tokens import add_token
@@ -157,7 +157,7 @@ def measure_turn(version: RunningCluster, *, clients: int, seconds: float) -> Tu
             version.port,
             clients=clients,
             seconds=seconds,
-            exchange=lambda: HttpExchange(lambda: next_request(version.token)),
+            next_request=lambda: next_request(version.token),
             tls=ssl.create_default_context(cafile=version.ca) if version.ca else None,
             on_connected=lambda: cpu_before_s.append(version.cpu_s()),
         )

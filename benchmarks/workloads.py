@@ -19,7 +19,7 @@ import uvloop
 
 from benchmarks.events import dumped_events, events, next_request, old_log
 from benchmarks.large_log import DEADLINE_S, MESSAGE, fill, last_id, start
-from benchmarks.load import HttpExchange, closed_loop
+from benchmarks.load import closed_loop
 from benchmarks.nodes import benchmark_cluster, check_master_unchanged, running_cluster
 from benchmarks.report import summarize, table
 from benchmarks.subscriber_load import SubscriberLoad
@@ -136,7 +136,7 @@ def _per_second(node: Node, request: Callable[[], bytes], *, seconds: float) -> 
                 node.port,
                 clients=CLIENTS,
                 seconds=duration_s,
-                exchange=lambda: HttpExchange(request),
+                next_request=request,
             )
         )
         if result.failures:

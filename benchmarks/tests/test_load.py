@@ -2,7 +2,8 @@
 
 import pytest
 
-from benchmarks.load import HttpExchange
+from benchmarks.load import Round
+from tests.support.connection import response_end
 
 CHUNKED = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"
 PENDING = b"HTTP/1.1 202 Accepted\r\ncontent-length: 2\r\n\r\n{}"
@@ -17,13 +18,14 @@ RESPONSES = {
 
 @pytest.mark.parametrize("response", RESPONSES.values(), ids=RESPONSES)
 def test_end_of_a_response_is_found_however_it_is_split(response):
-    exchange = HttpExchange(bytes)
     for stop in range(len(response)):
-        assert exchange.response_end(response[:stop]) == 0, response[:stop]
-    assert exchange.response_end(response) == len(response)
-    assert exchange.response_end(response + response[:5]) == len(response)
+        assert response_end(response[:stop]) == 0, response[:stop]
+    assert response_end(response) == len(response)
+    assert response_end(response + response[:5]) == len(response)
 
 
 def test_only_status_200_counts_as_success():
-    exchange = HttpExchange(bytes)
-    assert [name for name, one in RESPONSES.items() if not exchange.is_success(one)] == ["pending"]
+    result = Round()
+    for response in RESPONSES.values():
+        result.record("", response, 0.1)
+    assert (len(result.latencies_s), result.failures, result.first_failure) == (4, 1, PENDING)

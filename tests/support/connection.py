@@ -15,8 +15,10 @@ from typing import cast
 NextRequest = Callable[[], tuple[bytes, str] | None]
 """Returns the bytes of a request and a label for its response, or None to stop."""
 
-ResponseCallback = Callable[[str, int, bytes, float], None]
-"""Called with the label, status, body and latency in seconds of each response."""
+ResponseCallback = Callable[[str, bytes, float], None]
+"""Called with the label, the bytes and the latency in seconds of each response."""
+
+_LAST_CHUNK = b"\r\n0\r\n\r\n"
 
 
 def append_request(message: str, *, query: str = "") -> bytes:
@@ -40,7 +42,9 @@ def _post(content: object, query: str) -> bytes:
 class Connection(asyncio.Protocol):
     """One connection that sends each request after the previous response is complete.
 
-    `ended` becomes True when there was nothing more to send, False when the connection broke.
+    Attributes:
+        ended: Becomes True when there was nothing more to send, False when the connection broke.
+        closed: Resolves when the connection is gone.
     """
 
     def __init__(self, next_request: NextRequest, on_response: ResponseCallback) -> None:
@@ -51,12 +55,13 @@ class Connection(asyncio.Protocol):
         self._sent_at = 0.0
         self._transport: asyncio.Transport | None = None
         self.ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass
-        self._send()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.closed.set_result(None)
         if not self.ended.done():
             self.ended.set_result(False)
 
@@ -66,22 +71,18 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         buffer = self._buffer + data if self._buffer else data
-        head_end = buffer.find(b"\r\n\r\n")
-        if head_end < 0:
-            self._buffer = buffer
-            return
-        stop = head_end + 4 + content_length(buffer[:head_end])
-        if len(buffer) < stop:
-            self._buffer = buffer
-            return
+        stop = response_end(buffer)
         self._buffer = buffer[stop:]
-        latency_s = time.perf_counter() - self._sent_at
-        self._on_response(self._label, int(buffer[9:12]), buffer[head_end + 4 : stop], latency_s)
-        self._send()
+        if stop:
+            self._on_response(self._label, buffer[:stop], time.perf_counter() - self._sent_at)
+            self.send_next()
 
-    def _send(self) -> None:
-        upcoming = self._next_request()
+    def send_next(self) -> None:
+        """Send a request. The owner calls this once to start, and each response calls it again."""
         assert self._transport is not None
+        if self._transport.is_closing():
+            return  # `connection_lost` reports it.
+        upcoming = self._next_request()
         if upcoming is None:
             self.ended.set_result(True)
             self._transport.close()
@@ -89,6 +90,26 @@ class Connection(asyncio.Protocol):
         request, self._label = upcoming
         self._sent_at = time.perf_counter()
         self._transport.write(request)
+
+
+def response_end(received: bytes) -> int:
+    """Return the offset at which the first response ends, or 0 if it is incomplete.
+
+    A chunked body must contain no line breaks.
+    """
+    head_end = received.find(b"\r\n\r\n")
+    if head_end < 0:
+        return 0
+    try:
+        stop = head_end + 4 + content_length(received[:head_end])
+    except ValueError:  # A large page uses chunked encoding.
+        last_chunk = received.find(_LAST_CHUNK, head_end + 2)
+        return last_chunk + len(_LAST_CHUNK) if last_chunk >= 0 else 0
+    return stop if stop <= len(received) else 0
+
+
+def status_code(response: bytes) -> int:
+    return int(response[9:12])
 
 
 def content_length(head: bytes) -> int:

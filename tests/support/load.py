@@ -14,7 +14,7 @@ from typing import Self
 import msgspec
 import uvloop
 
-from tests.support.connection import Connection, append_request, batch_request
+from tests.support.connection import Connection, append_request, batch_request, status_code
 
 
 @dataclass(slots=True)
@@ -104,6 +104,7 @@ class Load:
                 _, connection = await loop.create_connection(self._connection, *self._address)
             except OSError:
                 continue
+            connection.send_next()
             connections.append(connection)
         ends = [asyncio.ensure_future(connection.ended) for connection in connections]
         while ends and not self._stopping.is_set():
@@ -125,7 +126,8 @@ class Load:
             return append_request(messages[0], query=self._query), messages[0]
         return batch_request(messages, query=self._query), "\n".join(messages)
 
-    def _handle_response(self, label: str, status: int, body: bytes, latency_s: float) -> None:
+    def _handle_response(self, label: str, received: bytes, latency_s: float) -> None:
+        status, body = status_code(received), received.partition(b"\r\n\r\n")[2]
         acknowledged = self.acknowledged
         acknowledged.statuses[status] = acknowledged.statuses.get(status, 0) + 1
         if status != 200:
