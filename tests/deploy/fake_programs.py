@@ -8,8 +8,6 @@ command of a unit file.
 from __future__ import annotations
 
 import os
-import re
-import shlex
 import signal
 import subprocess
 import sys
@@ -17,6 +15,8 @@ import sysconfig
 import time
 import venv
 from pathlib import Path
+
+from tests.support.units import Unit, run_systemctl
 
 CHECKOUT = Path("/opt/host/checkout")
 PACKAGES = Path("/opt/host/packages")
@@ -38,54 +38,25 @@ def git(*arguments: str) -> None:
     program.chmod(0o755)
 
 
-def systemctl(command: str, *arguments: str) -> None:
-    if command == "enable":
-        assert arguments[0] == "--now"
-        start(arguments[1])
-    elif command in {"start", "stop", "restart"}:
-        if command != "start":
-            stop(arguments[0])
-        if command != "stop":
-            start(arguments[0])
-    elif command not in {"show", "daemon-reload"}:
-        raise SystemExit(f"the fake systemctl does not support {command}")
+def systemctl(*arguments: str) -> None:
+    sys.exit(run_systemctl(arguments, start=start, stop=stop))
 
 
-def settings_of(unit: str) -> dict[str, list[str]]:
-    [text] = [(path / unit).read_text() for path in UNITS if (path / unit).exists()]
-    settings: dict[str, list[str]] = {}
-    for name, value in re.findall(r"^(\w+)=(.*)$", text, re.MULTILINE):
-        settings.setdefault(name, []).append(value)
-    return settings
-
-
-def start(unit: str) -> None:
-    if unit.endswith(".timer"):  # run the timer's service now
-        unit = unit.replace(".timer", ".service")
-    elif "." not in unit:
-        unit += ".service"
-    settings = settings_of(unit)
-    environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
-    assignments = list(settings.get("Environment", ()))
-    for file in settings.get("EnvironmentFile", ()):
-        assignments += [line for line in Path(file).read_text().splitlines() if "=" in line[1:]]
-    for line in assignments:
-        name, _, value = line.partition("=")
-        if not name.startswith("#"):
-            environment[name] = value.strip('"')
-    for directory in " ".join(settings.get("StateDirectory", ())).split():
-        Path("/var/lib", directory).mkdir(exist_ok=True)
-    [command] = settings["ExecStart"]
-    command = re.sub(r"\$\{(\w+)\}", lambda match: environment[match[1]], command)
-    arguments = [word for word in shlex.split(command) if word != "$ARGS"]
-    with Path("/var/lib", f"{unit}.log").open("ab") as log:
+def start(name: str) -> int:
+    service = name.replace(".timer", ".service")  # A timer runs its service at once.
+    [unit] = [Unit(path / service) for path in UNITS if (path / service).exists()]
+    unit.create_state_directories()
+    environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"} | unit.environment()
+    command = unit.command(environment)
+    with Path("/var/lib", f"{service}.log").open("ab") as log:
         process = subprocess.Popen(
-            arguments, env=environment, cwd="/", stdout=log, stderr=log, start_new_session=True
+            command, env=environment, cwd="/", stdout=log, stderr=log, start_new_session=True
         )
-    if settings.get("Type") == ["oneshot"]:
-        raise SystemExit(process.wait())
+    if unit.is_oneshot:
+        return process.wait()
     PIDS.mkdir(exist_ok=True)
-    (PIDS / unit.removesuffix(".service")).write_text(str(process.pid))
+    (PIDS / service).write_text(str(process.pid))
+    return 0
 
 
 def stop(unit: str) -> None:

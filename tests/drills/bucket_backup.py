@@ -7,9 +7,9 @@ from unittest.mock import patch
 from replog.backup.bucket import Bucket
 from replog.testing import free_ports
 from tests.drills.programs import Program
-from tests.drills.systemd import read_environment
 from tests.support.launching import ROOT
 from tests.support.seaweedfs import ACCESS_KEY, SECRET_KEY, s3_environment
+from tests.support.units import read_environment
 
 SERVICE = "replog-bucket-backup.service"
 FIRST_PREFIX = "s3://logs/orders"

@@ -23,11 +23,11 @@ from tests.drills.machines import NODE_NAMES, NODE_SERVICE, Machine, Site
 from tests.drills.manual import Procedure, deployment_settings
 from tests.drills.previous_deployment import PreviousDeployment
 from tests.drills.programs import Marker, Program, Sent, read_log
-from tests.drills.systemd import read_environment
 from tests.support.cluster import PROBE_TIMEOUT_S, call, responds
 from tests.support.old_log import OldLog
 from tests.support.previous_release import extract_previous_release
 from tests.support.small_disk import SmallDisk, small_disk
+from tests.support.units import read_environment
 from tests.support.waiting import DEADLINE_S, wait_until
 
 SEGMENT_BYTES = 64 * 1024

@@ -6,8 +6,6 @@ restarts no service, so a drill notices every crash. tests/deploy checks the uni
 
 from __future__ import annotations
 
-import re
-import shlex
 import signal
 import threading
 import time
@@ -18,17 +16,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tests.drills.processes import ReplogProcess
+from tests.support.units import Unit, full_name, run_systemctl
 
 if TYPE_CHECKING:
     from tests.drills.machines import Machine
 
 TIMER_INTERVAL_S = 1.5
 """The pause between two runs of a timer's service, whatever the timer's own schedule is."""
-
-
-def read_environment(path: Path) -> dict[str, str]:
-    lines = re.findall(r"^(\w+)=(.*)$", path.read_text(), re.MULTILINE)
-    return {name: value.strip('"') for name, value in lines}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,25 +53,15 @@ class Systemd:
     def systemctl(self, *arguments: str) -> int:
         """Perform a `systemctl` command, and return its exit status."""
         match arguments:
-            case ("start", *units) | ("enable", "--now", *units):
-                return max(map(self._start, map(_full_name, units)))
-            case ("stop", *units) | ("disable", "--now", *units):
-                for unit in units:
-                    self._stop(_full_name(unit))
-            case ("restart", unit):
-                self._stop(_full_name(unit))
-                return self._start(_full_name(unit))
             case ("reload", unit):
-                self.runs[_full_name(unit)][-1].process.send(signal.SIGHUP)
+                self.runs[full_name(unit)][-1].process.send(signal.SIGHUP)
             case ("set-environment", *assignments):
                 self._environment.update(word.split("=", 1) for word in assignments)
             case ("unset-environment", *names):
                 for name in names:
                     self._environment.pop(name, None)
-            case ("daemon-reload",):
-                pass
             case _:
-                raise AssertionError(f"the stand-in for systemctl does not support {arguments}")
+                return run_systemctl(arguments, start=self._start, stop=self._stop)
         return 0
 
     def is_active(self, service: str) -> bool:
@@ -107,14 +91,14 @@ class Systemd:
 
     def _start(self, unit: str) -> int:
         with self._lock:
-            settings = self._read_unit(unit)
+            is_oneshot = self._read_unit(unit).is_oneshot
             if unit.endswith(".timer"):
                 self._timers.setdefault(unit, time.monotonic())
                 return 0
             if not self.is_active(unit):
                 self._launch(unit)
             process = self.runs[unit][-1].process
-        return int(settings["Type"] == ["oneshot"] and process.wait() != 0)
+        return int(is_oneshot and process.wait() != 0)
 
     def _stop(self, unit: str) -> None:
         with self._lock:
@@ -123,47 +107,22 @@ class Systemd:
                 self.runs[unit][-1].process.end(signal.SIGTERM)
 
     def _launch(self, service: str) -> None:
-        machine, settings = self._machine, self._read_unit(service)
+        machine, unit = self._machine, self._read_unit(service)
         if self.before_next_start is not None:
             self.before_next_start()
             self.before_next_start = None
-        for name in " ".join(settings["StateDirectory"]).split():
-            machine.path(f"/var/lib/{name}").mkdir(exist_ok=True)
-        environment = dict(self._environment)
-        for line in settings["Environment"]:
-            # A script that wrote a drop-in file has already translated its paths.
-            assignments = shlex.split(machine.translate(line.replace(str(machine.root), "")))
-            environment.update(word.split("=", 1) for word in assignments)
-        for name in settings["EnvironmentFile"]:
-            file = machine.path(name.removeprefix("-"))
-            if file.exists() or not name.startswith("-"):
-                environment |= read_environment(file)
-        program, _, words = settings["ExecStart"][-1].partition("replog ")
-        assert program.endswith("bin/"), f"{service} does not run replog"
-        arguments = [
-            argument
-            for word in shlex.split(machine.translate(words))
-            for argument in _expand(word, environment)
-        ]
+        unit.create_state_directories()
+        environment = self._environment | unit.environment()
+        program, *arguments = unit.command(environment)
+        assert program.endswith("bin/replog"), f"{service} does not run replog"
         started_at = time.monotonic()
         process = machine.start_replog(arguments, environment, self.journal(service))
         self.runs[service].append(Run(started_at, process))
 
-    def _read_unit(self, unit: str) -> dict[str, list[str]]:
-        path = self._machine.path(f"/etc/systemd/system/{unit}")
-        settings: dict[str, list[str]] = defaultdict(list)
-        for file in (path, *sorted(Path(f"{path}.d").glob("*.conf"))):
-            for name, value in re.findall(r"^(\w+)=(.*)$", file.read_text(), re.MULTILINE):
-                settings[name].append(value)
-        return settings
-
-
-def _full_name(unit: str) -> str:
-    return unit if "." in unit else f"{unit}.service"
-
-
-def _expand(word: str, environment: dict[str, str]) -> list[str]:
-    """Expand variables as systemd does: `$NAME` to any number of words, `${NAME}` in place."""
-    if re.fullmatch(r"\$\w+", word):
-        return environment.get(word[1:], "").split()
-    return [re.sub(r"\$\{(\w+)\}", lambda match: environment.get(match[1], ""), word)]
+    def _read_unit(self, unit: str) -> Unit:
+        machine = self._machine
+        return Unit(
+            machine.path(f"/etc/systemd/system/{unit}"),
+            # A script that wrote a drop-in file has already translated its paths.
+            lambda text: machine.translate(text.replace(str(machine.root), "")),
+        )

@@ -8,10 +8,10 @@ import sys
 
 import pytest
 
-from tests.drills.systemd import read_environment
 from tests.project.source import ROOT
 from tests.support.cluster import clean_environment
 from tests.support.joined_cluster import JoinedCluster
+from tests.support.units import read_environment
 from tests.support.waiting import wait_until
 
 PAGE = (ROOT / "docs/guides/audit-log.md").read_text()
