@@ -1,7 +1,9 @@
 """The connections of both clients."""
 
 import asyncio
+import copy
 import gzip
+import pickle
 import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
@@ -35,6 +37,36 @@ async def test_many_tasks_reuse_their_connections(monkeypatch):
             for _ in range(2):
                 await asyncio.gather(*(client.get(1) for _ in range(40)))
     assert len(ports(cluster)) == 40
+
+
+@pytest.mark.parametrize("clone", [copy.deepcopy, lambda one: pickle.loads(pickle.dumps(one))])
+async def test_new_client_can_be_copied_and_pickled_for_a_process_pool(clone):
+    cluster = FakeCluster()
+    with served(cluster) as url:
+        with clone(Client(url, token="secret")) as client:
+            client.append("one")
+        async with clone(AsyncClient(url, token="secret")) as client:
+            await client.append("two")
+    assert cluster.messages == ["one", "two"]
+    assert {request.headers["authorization"] for request in cluster.requests} == {"Bearer secret"}
+
+
+def test_request_holds_no_second_descriptor_while_it_awaits_the_response(monkeypatch):
+    cluster, duplicates, descriptors = FakeCluster(messages=["m1"]), [], []
+    fromfd = socket.fromfd
+
+    def duplicate(*arguments):
+        duplicates.append(fromfd(*arguments))
+        return duplicates[-1]
+
+    def respond(request):
+        descriptors.extend(one.fileno() for one in duplicates)
+        return cluster(request)
+
+    monkeypatch.setattr(socket, "fromfd", duplicate)
+    with served(respond) as url, with_known_cluster(Client(url)) as client:
+        client.get(1)
+    assert descriptors == [-1]
 
 
 def test_proxy_may_compress_a_response_and_set_a_cookie(harness):

@@ -37,6 +37,13 @@ def test_client_requests_are_not_logged(make_client, caplog):
     assert names <= {"asyncio"}  # asyncio logs each new event loop
 
 
+def test_closing_an_idle_connection_is_not_logged(caplog):
+    caplog.set_level(logging.DEBUG)
+    with served(FakeCluster()) as url:
+        asyncio.run(AsyncClient(url).append("x"))  # The end of the loop closes the connection.
+    assert {record.name for record in caplog.records} <= {"asyncio"}
+
+
 def test_other_requests_of_the_http_library_are_still_logged(caplog):
     caplog.set_level(logging.DEBUG)
     with served(FakeCluster()) as url, Client(url) as client, httpx2.Client() as own:

@@ -352,10 +352,11 @@ class Subscriber:
         self.wanted = self._next.send(outcome)
         return self.wanted
 
-    def take(self, line):
+    def take(self, line, *, busy_s=0):
         """Feed `line` to the stream and return the number of entries that it yields."""
         with pytest.raises(StopIteration) as ended:
             self._next.send(line)
+        self.table.now += busy_s
         self._advance()
         return len(ended.value.value)
 
@@ -401,6 +402,17 @@ def test_follow_gives_up_after_retry_for_without_a_node():
     following.fail()
     following.table.now += 60
     with pytest.raises(UnreachableError):
+        following.send(REFUSED)
+
+
+@pytest.mark.parametrize("pauses", [[16], [1] * 16])
+def test_follow_blames_a_node_that_dropped_a_slow_caller_only_if_reconnecting_fails(pauses):
+    following = Subscriber(Stepper(), retry_for=0)
+    following.open()
+    for entry_id, busy_s in enumerate(pauses, 1):
+        following.take(b'{"id":%d,"message":""}\n' % entry_id, busy_s=busy_s)
+    assert isinstance(following.send(b""), NodeRequest)
+    with pytest.raises(UnreachableError, match="refused"):
         following.send(REFUSED)
 
 
