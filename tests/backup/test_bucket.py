@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler
+from queue import SimpleQueue
 from threading import Event, Thread
 from types import SimpleNamespace
 
@@ -146,6 +147,31 @@ def test_failed_upload_is_reported_after_its_first_attempt(open_bucket, server):
     bucket.put("first", b"")
     bucket.put("second", b"")
     assert (attempts_left, responses) == ([1], [])
+
+
+@pytest.mark.parametrize("step", ["before_upload", "respond"])
+def test_stalled_upload_is_reported_and_can_still_finish(open_bucket, server, monkeypatch, step):
+    monkeypatch.setattr("replog.backup.bucket.UPLOAD_WARNING_AFTER_S", 0.01)
+    bucket, warnings, reported = open_bucket(server.url), SimpleQueue(), []
+    bucket.on_slow_upload = warnings.put
+
+    def stall_until_reported():
+        reported.append(warnings.get(timeout=60))
+        return whole(b"")
+
+    server.respond = lambda: whole(b"")
+    setattr(server, step, stall_until_reported)
+    bucket.put("segment", bytes(1_000_000))
+    assert "s3://logs/orders/segment is stalled" in reported[0]
+    assert len(server.paths) == 1
+
+
+@pytest.mark.parametrize("code", [b"ThrottlingException", b"SlowDown", b"RequestTimeout"])
+def test_upload_is_repeated_after_a_400_only_if_its_cause_is_temporary(open_bucket, server, code):
+    responses = [refusal(400, code), refusal(400, b"InvalidArgument"), whole(b"")]
+    server.respond = lambda: responses.pop(0)
+    with pytest.raises(BucketError, match="InvalidArgument"):
+        open_bucket(server.url).put("marks", b"")
 
 
 def test_listing_resumes_at_the_page_that_failed(open_bucket, server, pauses):

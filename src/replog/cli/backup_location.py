@@ -69,4 +69,5 @@ def _open_bucket(url: str) -> Bucket:
 
     bucket = Bucket(url)
     bucket.on_retry = lambda error: print_note(f"{error}; retrying")
+    bucket.on_slow_upload = lambda warning: print_note(f"{warning}; still trying")
     return bucket
