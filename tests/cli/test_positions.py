@@ -57,6 +57,8 @@ def test_get_warns_only_if_its_selection_reaches_into_trimmed_entries(tmp_path):
         assert not warns("--last", "5", "--limit", "9")
         assert not warns("--topic", "order-*", "--last", "1")
         assert not warns("--topic", "*")
+        for command in ("get 5", "get --from 5", "get --contains absent", "tail --from 5"):
+            assert "get --backup" in invoke(*command.split(), "--url", cluster.master.url).stderr
 
 
 @pytest.mark.parametrize("time", ["yesterday", "2026-11-22T25:00", "2026-13-01", ""])

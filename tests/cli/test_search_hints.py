@@ -27,3 +27,18 @@ def test_empty_read_without_a_filter_has_no_hint(node, flags):
 def test_search_with_matches_has_no_hint(node):
     node.responses = [ScriptedResponse(b'{"id":1,"message":"a"}\n', committed=1)]
     assert node.run("get", "--where", "by=*").output == "1\ta\n"
+
+
+@pytest.mark.parametrize("flags", [[], ["--where", "a=1"]])
+def test_empty_period_points_to_the_time_field_and_does_not_blame_the_filter(node, flags):
+    [hint] = node.run(
+        "get", "--since", "2015-01-01", "--until", "2015-01-02", *flags
+    ).output.splitlines()
+    assert "time of storage" in hint
+    assert "--where 'FIELD>=2015-01-01' --where 'FIELD<2015-01-02'" in hint
+
+
+def test_empty_search_of_a_period_with_entries_blames_the_filter(node):
+    node.responses[1] = ScriptedResponse(b'{"id":1,"message":"a"}\n', committed=1)
+    [hint] = node.run("get", "--since", "2015-01-01", "--where", "a=1").output.splitlines()
+    assert hint.startswith("no matches: --where")

@@ -8,6 +8,9 @@ provisioning      the parts of `replog init`, `replog join` and `replog template
 output            common options, tables and exit codes
 positions         parses times, and positions in the log
 filters           the option `--where`, and the checks of search options
+selection         the options that select entries, and the notes on an empty or trimmed selection
+entry_printer     prints entries in each output format
+entry_csv         the CSV of `replog get`
 terminal          escapes control characters and masks credentials in all output
 node_client       the endpoints that the user gave, and the Python client wrapped for commands
 node_reports      the types of the responses that only commands read

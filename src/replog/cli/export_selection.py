@@ -65,11 +65,20 @@ class ExportSelection:
         next_id = int(self._node.request("GET", path).headers["log-next"].partition("-")[0])
         return min(max(next_id, self._available_ids.start), self._available_ids.stop)
 
+    def is_empty(self) -> bool:
+        """Return whether the node has no entry of the topic in the period, signed or not."""
+        with closing(self._read_leaves(self._period)) as leaves:
+            return next(leaves, None) is None
+
+    @property
+    def may_reach_before_log(self) -> bool:
+        return self._period.start == self._available_ids.start > 1
+
     def omissions(self) -> list[str]:
         """Describe each part of the requested period that the export cannot include, and why."""
         period, available_ids, omissions = self._period, self._available_ids, []
         node = self._node.health()
-        if period.start == available_ids.start > 1:
+        if self.may_reach_before_log:
             cause = "are missing from the node's disk" if node.missing_id else "were trimmed"
             omissions.append(
                 f"entries 1 to {available_ids.start - 1} {cause}, and may belong to the period"

@@ -1,0 +1,99 @@
+"""The options that select entries, and the notes on a selection that is empty or trimmed."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import dataclass
+from typing import TypedDict
+
+from replog.cli.filters import parse_conditions, require_text
+from replog.cli.output import ExitCode, fail, parse_topic, print_note, program_name, topic_option
+from replog.core.text import printable
+
+_NO_MATCH_HINTS = {
+    "--by": "needs a token's whole name, in the same letter case",
+    "--contains": "needs one phrase without wildcards, and --ignore-case for any letter case",
+    "--where": "needs a JSON field's whole path, and = needs its whole value, in the same letter "
+    "case; ^= finds a prefix, and |= any of several values",
+}
+
+
+class Filters(TypedDict):
+    """The arguments of the client's `read` and `follow` that select entries."""
+
+    topic: str | None
+    by: str | None
+    contains: str | None
+    ignore_case: bool
+    where: list[str]
+
+
+def parse_filters(
+    topic: str | None, by: str | None, contains: str | None, where: list[str], *, ignore_case: bool
+) -> Filters:
+    topic, where = parse_topic(topic, allow_wildcard=True), parse_conditions(where)
+    filters = Filters(topic=topic, by=by, contains=contains, ignore_case=ignore_case, where=where)
+    for option, text in search_options(filters):
+        require_text(option, text)
+    if ignore_case and contains is None:
+        fail("--ignore-case applies only to --contains, which is missing", ExitCode.USAGE)
+    return filters
+
+
+def search_options(filters: Filters) -> list[tuple[str, str]]:
+    """Return the name and the value of each given option that makes the node search."""
+    options = [("--by", filters["by"]), ("--contains", filters["contains"])]
+    options += [("--where", condition) for condition in filters["where"]]
+    return [(name, text) for name, text in options if text is not None]
+
+
+def format_filters(filters: Filters) -> str:
+    """Return the filters as command-line options, for a suggested command."""
+    options = "".join(f" {name} {shlex.quote(text)}" for name, text in search_options(filters))
+    return topic_option(filters["topic"]) + options + " --ignore-case" * filters["ignore_case"]
+
+
+@dataclass(frozen=True)
+class ReadOptions:
+    """The range and filters of a `get` command."""
+
+    first: str | None
+    last: int | None
+    since: str | None
+    until: str | None
+    filters: Filters
+
+    @property
+    def resume_options(self) -> str:
+        """The options that still apply if the command continues with `--from`."""
+        until = f" --until {shlex.quote(self.until)}" if self.until else ""
+        return format_filters(self.filters) + until
+
+    @property
+    def is_period(self) -> bool:
+        """Whether times, and no position, decide which entries are searched."""
+        return bool(self.since or self.until) and self.first is None and self.last != 0
+
+
+def print_no_match_hints(filters: Filters) -> None:
+    for option in dict(search_options(filters)):
+        print_note(f"no matches: {option} {_NO_MATCH_HINTS[option]}")
+
+
+def print_empty_period(since: str | None, until: str | None, topic: str | None = None) -> None:
+    """Explain an empty period. Imported events were stored long after they happened."""
+    of_topic = "" if topic in {None, "*"} else f' of the topic "{printable(topic or "")}"'
+    bounds = {">=": since, "<": until}
+    where = " ".join(f"--where 'FIELD{sign}{time}'" for sign, time in bounds.items() if time)
+    print_note(
+        f"found no entry{of_topic} that was stored in this period: --since and --until mean the "
+        f"time of storage. To search by the event's own time field, use `{program_name()} get "
+        f"{where}`"
+    )
+
+
+def backup_search_advice() -> str:
+    """Return the sentence that follows a message about trimmed entries."""
+    return (
+        f"To search a backup for them, use `{program_name()} get --backup DIR|s3://BUCKET/PREFIX`"
+    )
