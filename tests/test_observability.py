@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from replog.observability import set_up_logging
+from replog.observability import PER_REQUEST, REPEATS_MAX, repeat_filter, set_up_logging
 
 
 class Terminal(io.StringIO):
@@ -112,3 +112,21 @@ def test_libraries_log_only_warnings_and_above():
         "an entry",
         "odd",
     ]
+
+
+def test_records_that_requests_cause_are_limited_by_kind_in_each_interval():
+    repeat_filter.end_interval()
+    for _ in range(2):
+        logged("started", to=(stream := io.StringIO()), is_json=True)
+        http = logging.getLogger("replog.http")
+        for number in range(50):
+            http.info("refused %d", number, extra={"reason": "loop"})
+            http.info("expired", extra={PER_REQUEST: False})
+            logging.getLogger("replog.node").info("elected")
+        http.info("refused %d", 99, extra={"reason": "rare"})
+        repeat_filter.end_interval()
+
+        *records, rare, rest = map(json.loads, stream.getvalue().splitlines()[1:])
+        assert (len(records), rare["reason"]) == (REPEATS_MAX + 100, "rare")
+        assert rest.items() >= {"event": "repeats", "reason": "loop", "count": 40}.items()
+        assert PER_REQUEST not in stream.getvalue()

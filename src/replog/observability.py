@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import TextIO
 
 from replog.core.text import printable
@@ -23,7 +24,14 @@ START_FAILED = "start-failed"
 ACCESS_LOGGER = "replog.access"
 """The logger of the access log, which has its own setting and ignores the log level."""
 ACCESS_EVENT, REFUSALS_EVENT = "request", "refusals"
-"""The `event` of the record of one request, and of a count of requests with invalid tokens."""
+"""The `event` of the record of one request, and of a count of further refused requests."""
+
+REPEATS_EVENT = "repeats"
+"""The `event` of a count of records that `RepeatFilter` has omitted."""
+REPEATS_MAX = 10
+"""How many records of one kind `RepeatFilter` lets through in each interval."""
+PER_REQUEST = "is_per_request"
+"""An `extra` field that says whether `RepeatFilter` applies to a record. It is not written."""
 
 _COLOURS = {logging.DEBUG: "2", logging.WARNING: "33", logging.ERROR: "31", logging.CRITICAL: "31"}
 
@@ -56,8 +64,9 @@ _STANDARD_RECORD_ATTRIBUTES = frozenset(logging.makeLogRecord({}).__dict__) | {
     "message",
     "asctime",
     "taskName",
+    PER_REQUEST,
 }
-"""The attributes of a record that are not `extra` fields. Python 3.12 added `taskName`."""
+"""The attributes of a record that are not written as fields. Python 3.12 added `taskName`."""
 
 
 class JsonFormatter(logging.Formatter):
@@ -94,6 +103,61 @@ def _format_traceback(formatter: logging.Formatter, record: logging.LogRecord) -
     return formatter.formatException(record.exc_info) if record.exc_info else ""
 
 
+@dataclass(slots=True)
+class _Repeats:
+    """The records of one kind in this interval. `example` is the first one that was omitted."""
+
+    count: int = 0
+    example: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _RecordKind:
+    logger: str
+    level: int
+    template: str
+    reason: str | None
+
+
+class RepeatFilter(logging.Filter):
+    """Limits the records that a client can cause with each request, and counts the rest.
+
+    It applies to every record of the HTTP layer by default, so a new route cannot be forgotten.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._repeats: dict[_RecordKind, _Repeats] = {}
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if not getattr(record, PER_REQUEST, record.name == "replog.http"):
+            return True
+        kind = _RecordKind(record.name, record.levelno, record.msg, getattr(record, "reason", None))
+        repeats = self._repeats.setdefault(kind, _Repeats())
+        repeats.count += 1
+        if repeats.count == REPEATS_MAX + 1:
+            repeats.example = record.getMessage()
+        return repeats.count <= REPEATS_MAX
+
+    def end_interval(self) -> None:
+        """Log how many records of each kind were omitted, and start to count again."""
+        ended, self._repeats = self._repeats, {}
+        for kind, repeats in ended.items():
+            if (omitted := repeats.count - REPEATS_MAX) > 0:
+                fields = {"event": REPEATS_EVENT, "reason": kind.reason, "count": omitted}
+                logging.getLogger(kind.logger).log(
+                    kind.level,
+                    "omitted %d more records like this one: %s",
+                    omitted,
+                    repeats.example,
+                    extra=fields | {PER_REQUEST: False},
+                )
+
+
+repeat_filter = RepeatFilter()
+"""The filter of this process's log. The HTTP server ends its intervals."""
+
+
 def set_up_logging(
     *,
     level: int,
@@ -114,6 +178,7 @@ def set_up_logging(
     """
     stream = sys.stderr if stream is None else stream
     handler = logging.StreamHandler(stream)
+    handler.addFilter(repeat_filter)
     if is_json:
         handler.setFormatter(JsonFormatter(node=node, url=url))
     else:

@@ -1,9 +1,21 @@
-"""The limit on the records of invalid tokens."""
+"""The limit on the records of refused requests."""
 
-from replog.credentials.tokens import TokensFile, add_token
-from replog.http.access_log import REFUSED_ADDRESSES_MAX, AccessLog
+import logging
+from unittest.mock import Mock
+
+import pytest
+
+from replog.credentials.tokens import Right, TokensFile, add_token
+from replog.http.access_log import (
+    FAILURES_MAX,
+    IDENTICAL_FAILURES_MAX,
+    REFUSED_ADDRESSES_MAX,
+    AccessLog,
+)
 from replog.http.auth import Access
 from replog.http.request_parser import parse_head
+from replog.http.routing import Route, RouteTable
+from replog.observability import ACCESS_LOGGER
 from tests.http.raw import request_bytes
 
 
@@ -21,3 +33,46 @@ def test_refusals_from_many_addresses_are_counted_until_the_interval_ends(tmp_pa
         *first_refusals, rest = caplog.records
         assert len(first_refusals) == REFUSED_ADDRESSES_MAX
         assert (rest.event, rest.address, rest.count) == ("refusals", None, 7)
+
+
+@pytest.fixture
+def interval(tmp_path, caplog):
+    """A function that sends changes with a valid token, and returns the interval's records."""
+    token = add_token(file := str(tmp_path / "tokens"), "ann", "admin")
+    access = Access(TokensFile(file))
+    operation = {"operationId": "change"}
+    access.protect(RouteTable([Route("PUT", "/things/{name}", Right.ADMIN, operation, Mock())]))
+    access_log, headers = AccessLog(access), {"Authorization": f"Bearer {token}"}
+    caplog.set_level(logging.INFO, ACCESS_LOGGER)
+
+    def run(names, status):
+        caplog.clear()
+        for name in names:
+            head = parse_head(request_bytes("PUT", f"/things/{name}", b"", headers))
+            access_log.finish(access_log.begin(head), head, ("192.0.2.7", 1), status)
+        access_log.end_interval()
+        return caplog.records
+
+    return run
+
+
+@pytest.mark.parametrize("status", [400, 403, 404, 409, 503])
+def test_retry_loop_is_counted_in_each_interval_and_hides_no_other_request(interval, status):
+    for _ in range(2):
+        *loop, other, rest = interval(["same"] * 100 + ["other"], status)
+
+        assert (len(loop), other.path) == (IDENTICAL_FAILURES_MAX, "/things/other")
+        assert (rest.event, rest.by, rest.action) == ("refusals", "ann", "change")
+        assert (rest.status, rest.count) == (status, 100 - len(loop))
+
+
+def test_loop_of_different_refused_requests_is_counted(interval):
+    *recorded, rest = interval(range(100), 404)
+    assert (len(recorded), rest.count) == (FAILURES_MAX, 100 - FAILURES_MAX)
+
+
+@pytest.mark.parametrize(
+    ("names", "status"), [(["same"] * 100, 200), (["same"] * 100, None), (range(100), 502)]
+)
+def test_changes_that_may_have_happened_are_recorded_one_by_one(interval, names, status):
+    assert [record.event for record in interval(names, status)] == ["request"] * 100

@@ -1,6 +1,7 @@
 """The access log of real nodes with failover, TLS and tokens, and of a fixed master."""
 
 import json
+import re
 import signal
 import sys
 from http.client import HTTPConnection
@@ -273,6 +274,23 @@ def test_flood_of_bad_tokens_gives_one_record_and_a_count_for_each_address(fixed
         "refused 29 more requests from 127.0.0.2 by an unknown token",
         "refused 29 more requests from 127.0.0.3 by an unknown token",
     ]
+
+
+def test_loops_of_refused_requests_give_a_few_lines_and_their_counts(fixed_master):
+    loops = [
+        ("POST", "/logs", b"{", 400),
+        ("POST", "/ingest/a?unknown=1", b"{}", 400),
+        ("DELETE", "/consumers/absent", b"{}", 404),
+    ]
+    for method, target, body, status in loops * 40:
+        with Connection(fixed_master.master.port) as connection:
+            response = connection.request(method, target, body, bearer(fixed_master.token))
+            assert response.status == status
+
+    lines = plain_records(fixed_master)
+    counts = [int(found[1]) for line in lines if (found := re.match(r"\w+ (\d+) more ", line))]
+    assert sorted(counts) == [30, 30, 35]
+    assert len(lines) - len(counts) + sum(counts) == 40 * len(loops)
 
 
 def test_open_token_file_does_not_let_a_client_avoid_the_record(fixed_master, tmp_path):
