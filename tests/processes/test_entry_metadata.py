@@ -176,7 +176,7 @@ def test_topic_limited_token_is_refused_outside_its_topics(audited: AuditedClust
         ):
             with pytest.raises(NotAllowedError):
                 refused()
-        with pytest.raises(NotAllowedError, match="needs the role read for all topics"):
+        with pytest.raises(NotAllowedError, match="is about the whole log"):
             list(client.topics("order-"))
         assert next(client.follow(1, topic="order-1")).id == stored.id
 

@@ -25,7 +25,7 @@ class NodeClock:
         self._path = node.data.with_name(f"{node.name}.clock")
         self._node = node
         self.set(0)
-        node.settings = {
+        node.settings = node.settings | {
             "LD_PRELOAD": str(preloaded),
             "FAKETIME_TIMESTAMP_FILE": str(self._path),
             "FAKETIME_NO_CACHE": "1",
