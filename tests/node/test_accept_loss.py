@@ -11,6 +11,7 @@ from replog.node.disk.directory import open_directory
 from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
 from tests.support.faulty_disk import FaultyFilesystem
+from tests.support.nodes import until
 
 
 def opened(path, *, role=Role.MASTER, accept_loss=False, take_over=False):
@@ -274,3 +275,22 @@ def test_a_new_directory_has_nothing_to_settle(tmp_path):
     directory = opened(tmp_path)
     assert not directory.state.is_loss_unsettled
     directory.close()
+
+
+async def test_leftover_flag_discards_nothing_on_a_node_that_never_led(nodes):
+    nodes.failover = "new"
+    b, _ = await nodes.secondary("b"), await nodes.secondary("c")
+    a = await nodes.master("b", "c")
+    await until(lambda: (voting := b.node.health().voting) and voting.voters == 3, "all vote")
+    for message in ("one", "two"):
+        await a.stored(message, w=3)
+    for name in ("b", "c", "master"):
+        await nodes.stop(name)
+    await nodes.start("b", "master", accept_loss=True)
+    await nodes.stop("b")
+    flip_bit(b.directory, b'"one"')
+
+    b = await nodes.start("b", "master", accept_loss=True)
+
+    assert [damage.first_id for damage in b.node.health().damage] == [1]
+    assert not (b.directory / "quarantine").exists()

@@ -92,15 +92,18 @@ async def test_node_with_shared_tokens_creates_a_log_only_with_all_other_nodes(d
         (tmp_path / SHARED_TOKENS).touch()
 
 
-@pytest.mark.parametrize("flag", ["take_over", "accept_loss"])
-async def test_flag_applies_until_it_has_started_an_epoch(drive, flag):
-    node = await drive("master", **{flag: True})
+async def test_accept_loss_applies_to_one_start(drive):
+    node = await drive("master", accept_loss=True)
+    assert (node.core.config.takes_over, node.core.config.accepts_loss) == (False, True)
+    await node.perform(StoreEpoch(1, "another/1"))
+    node = await node.restart()
+    assert not node.core.config.accepts_loss
+
+
+async def test_take_over_applies_until_it_has_started_an_epoch(drive):
+    node = await drive("master", take_over=True)
     for owner in ("another/1", f"{node.node.node_id}/1"):
-        config = node.core.config
-        assert (config.takes_over, config.accepts_loss) == (
-            flag == "take_over",
-            flag == "accept_loss",
-        )
+        assert (node.core.config.takes_over, node.core.config.accepts_loss) == (True, False)
         await node.perform(StoreEpoch(1, owner))
         node = await node.restart()
     assert (node.core.config.takes_over, node.core.config.accepts_loss) == (False, False)

@@ -173,6 +173,7 @@ class ObservedProcess:
                     self.match_id = None
             case StreamStart(after) if link == self.leader_link:
                 self.match_id = max(self.match_id or 0, after.last_id)
+                self.accepts_loss = False
 
     def _set_members(self, members: Members | None) -> None:
         self.members, self.voters = members, members.voters if members else frozenset()
@@ -184,6 +185,8 @@ class ObservedProcess:
             return
         is_tail_lost = any(one.last_id is None and one not in self.damage for one in damage)
         self.has_lost_tail |= is_tail_lost and self.has_had_voters
+        if is_tail_lost and all(one.last_id is not None for one in self.damage):
+            self.accepts_loss = False
         if self.damage and (not damage or head.last_id > self.head.last_id):
             self.head = head
         self.damage, self._damage_version = damage, version
