@@ -44,6 +44,7 @@ QUERIES = (
     "where=action=login",
     "where=action!=login",
     "where=user.id>=999990",
+    "where=time>=2026-11-22T11:59:59+01:00",
 )
 
 

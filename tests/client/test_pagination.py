@@ -4,6 +4,7 @@ import httpx2
 import pytest
 
 from replog.client import Client, Entry, OtherLogError, UnreachableError
+from replog.client.pagination import SearchTerms
 from tests.client.both_clients import follow
 from tests.client.fake_cluster import (
     IDLE_HEARTBEATS,
@@ -259,3 +260,16 @@ def test_search_gives_an_older_node_time_to_scan_its_whole_log(harness):
     request = harness.cluster.requests[-1]
     assert "scan_for" not in request.url.params
     assert request.extensions["timeout"]["read"] == 300
+
+
+@pytest.mark.parametrize(
+    ("where", "expected"),
+    [
+        (("at>=2026-02-01 09:00",), "instants"),
+        (("n=1", "at<20260201T090000Z"), "instants"),
+        (("at>=2026-02-01", "at=2026-02-01T09:00Z"), None),
+        (2 * ("at>=2026-02-01 09:00",), None),
+    ],
+)
+def test_range_with_a_time_of_day_requires_a_node_that_compares_instants(where, expected):
+    assert SearchTerms(where=where).query()["times"] == expected

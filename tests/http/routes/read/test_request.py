@@ -60,6 +60,7 @@ def test_time_is_accepted_in_every_rfc_3339_form():
         "2026-11-22T14:00:00%2B0200",
         "2026-11-22T14:00:00+0200",
         "2026-11-22T12:00Z",
+        "2026-11-22%2014:00:00%2B02",  # as PostgreSQL prints it
     ):
         assert _parse_since(text) == noon, text
     assert _parse_since("2026-11-22") == noon - 12 * 3600 * 1000

@@ -1,0 +1,113 @@
+"""Ranges whose bound is a time, compared with known instants and with PostgreSQL."""
+
+import json
+from contextlib import closing
+from datetime import UTC, datetime, timedelta, timezone
+from random import Random
+
+import psycopg
+import pytest
+
+from replog.storage.files import PosixFilesystem
+from replog.storage.reading.condition_parser import parse_conditions
+from replog.storage.reading.instants import parse_instant, time_comparator
+from replog.storage.reading.search import SearchFilter, scan
+from tests.storage.logs import append, open_log
+from tests.support.conditions import COMPARISONS
+from tests.support.postgres import running_postgres
+
+MIDNIGHTS = (
+    "2026-02", "2026-02-01", "2026-02-01T00", "2026-02-01 00:00", "2026-02-01t00:00:00z",
+    "2026-02-01 00:00:00,000", "2026-02-01T00:00:00.000000000Z", "2026-02-01 01:00:00+01",
+    "2026-02-01T05:45+0545", "2026-02-01T01:00:00 01:00", "2026-01-31T20:30:00-03:30",
+    "2026-02-01 00:53:28+00:53:28", "2026-02-01 00:00:00 UTC", "2026-02-01 01:00:00 +0100 CET",
+    "2026-02-01T01:00+01:00[Europe/Paris]", "20260201T000000Z", "2026-01-31T24:00:00Z",
+    "2026-01-31T23:59:60Z",
+)  # fmt: skip
+UNIX_MIDNIGHTS = ("1769904000.0", "1.769904e9", *("1769904000" + "000" * n for n in range(4)))
+
+
+def holds(value, text):
+    [condition] = parse_conditions([f"at{text}"], is_literal=False)
+    return condition.test(value)
+
+
+@pytest.mark.parametrize("value", [*MIDNIGHTS, *UNIX_MIDNIGHTS])
+def test_all_spellings_of_an_instant_are_equal_to_the_nanosecond(value):
+    for bound in MIDNIGHTS:
+        assert [sign for sign in COMPARISONS if holds(value, sign + bound)] == ["<=", ">="], bound
+    assert holds(value, "<2026-02-01T00:00:00.000000001Z")
+    assert holds(value, ">2026-01-31T23:59:59.999999999Z")
+    assert holds(value, ">0001-01-01T00:00+23:59")
+    assert holds(value, "<9999-12-31T23:59-23:59")
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "", "yesterday", "2026-02-30", "2026-13", "2026-0201", "2026-02-01-report", "01/02/2026",
+        "2026-02-01T25:00", "2026-02-01 09:00:00 CET", "2026-02-01T09:00:00+01:60", "0", "2026",
+        "20260201", "99999999", "10000000000", "-1769904000", "1e19", "0e9",
+        "1e99999999999999999999",
+    ],
+)  # fmt: skip
+def test_value_that_is_no_time_lies_in_no_time_range(value):
+    assert not any(holds(value, f"{sign}2026-02-01") for sign in COMPARISONS)
+
+
+def test_fast_comparison_agrees_with_the_parser_on_mistyped_times():
+    random, bound = Random(0), parse_instant("2026-02-01T00:00:00.05")
+    compare = time_comparator(bound)
+    for _ in range(10_000):
+        text = random.choice(MIDNIGHTS)
+        cut = random.randint(0, len(text))
+        text = (
+            text[:cut] + random.choice([*"0169-+:., TWZ", ""]) + text[cut + random.randrange(4) :]
+        )
+        order, instant = compare(text), parse_instant(text)
+        assert (order is None) == (instant is None), text
+        assert order is None or (order > 0, order < 0) == (instant > bound, instant < bound), text
+
+
+def random_time(random):
+    """Return a time near a leap day. Equal and adjacent times are frequent."""
+    age = timedelta(hours=random.randrange(-30, 30), microseconds=random.choice([0, 0, 1, -1000]))
+    return datetime(2024, 3, 1, tzinfo=UTC) + age
+
+
+def random_spelling(random):
+    zone = timezone(timedelta(minutes=random.choice([0, 0, 60, -480, 345, -210, 840])))
+    time = random_time(random).astimezone(zone)
+    precision = random.choice(["minutes", "seconds", "milliseconds", "microseconds"])
+    text = time.isoformat(random.choice("T "), precision)
+    shortened = [text.replace("+00:00", "Z"), text.removesuffix(":00"), text[:-6], text[:10]]
+    return random.choice([text, *shortened, f"{time:%F %T %z}", f"{time:%Y%m%dT%H%M%S%z}"])
+
+
+@pytest.mark.slow
+def test_random_ranges_find_the_same_events_as_timestamptz(tmp_path):
+    random = Random(0)
+    texts = [random_spelling(random) for _ in range(400)]
+    times = [random_time(random).replace(microsecond=0) for _ in range(100)]
+    numbers = [int(time.timestamp()) * 1000 ** random.randrange(4) for time in times]
+    with (
+        running_postgres() as url,
+        psycopg.connect(url, options="-c TimeZone=UTC") as database,
+        closing(open_log(PosixFilesystem(), directory=str(tmp_path))) as log,
+    ):
+        append(log, *(json.dumps({"at": value}) for value in [*texts, *numbers]))
+        database.execute("CREATE TABLE events (id serial, at timestamptz)")
+        rows = [[value] for value in [*texts, *times]]
+        database.cursor().executemany("INSERT INTO events (at) VALUES (%s)", rows)
+        counts = set()
+        for _ in range(200):
+            signs = random.sample([*COMPARISONS], random.randint(1, 2))
+            bounds = {sign: random_spelling(random) for sign in signs}
+            test = " AND ".join(f"at {sign} %s" for sign in bounds)
+            query = f"SELECT id FROM events WHERE {test} ORDER BY id"
+            expected = [id_ for (id_,) in database.execute(query, [*bounds.values()])]
+            where = [f"at{sign}{bound}" for sign, bound in bounds.items()]
+            wanted = SearchFilter(where=parse_conditions(where, is_literal=False))
+            assert [*scan(log.segment_set, 1, len(rows), wanted)[0].ids] == expected, where
+            counts.add(len(expected))
+    assert len(counts) > 50
