@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from replog.core.errors import DamagedLogError
 from replog.core.types import EntryId
+from replog.credentials.tokens import UNRESTRICTED
 from replog.http.problems import HttpError
 from replog.http.routes.read.stream_format import StreamFormat, encode_sse_events
 from replog.http.routes.read.subscribers import (
@@ -154,8 +155,8 @@ def test_shutdown_wakes_all_subscribers_and_refuses_new_ones():
         await until(lambda: len(subscribers._waiting) == 150, "all requests wait")
         node.stopping.set()
         await asyncio.gather(*tasks)
-        with pytest.raises(HttpError, match="is stopping"), subscribers.occupy_slot():
-            pass
+        with pytest.raises(HttpError, match="is stopping"):
+            subscribers.occupy_slot(UNRESTRICTED)
 
     _run(scenario)
 
@@ -206,13 +207,13 @@ def test_each_subscriber_gets_a_share_of_the_send_budget():
     async def scenario(node, subscribers):
         await _wait_for_round(subscribers)
         node.chunk_entries = 256
-        subscribers.count = 1000
+        subscribers.slots.count = 1000
         next_id, bodies = FIRST, []
         while next_id <= subscribers.shown_id:
             chunk = await subscribers.read_chunk(next_id)
             bodies.append(chunk.body(StreamFormat.LINES))
             next_id = chunk.next_id
-        subscribers.count = 0
+        subscribers.slots.count = 0
         assert b"".join(bodies) == b"".join(node.lines)
         share = IN_FLIGHT_BYTES_MAX // 1000
         assert max(map(len, bodies[:-1])) <= share < len(bodies[-1]), (

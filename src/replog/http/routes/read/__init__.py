@@ -6,6 +6,7 @@ openapi        describes the reads in the OpenAPI document
 stream         `GET /logs/stream`
 stream_format  Server-Sent Events and NDJSON
 subscribers    serves streams and long polls as entries become visible
+slots          shares the limit on streams and long polls between token names
 topic_router   wakes the subscribers whose topic filter matches
 topics         `/topics`
 consumers      `/consumers`
