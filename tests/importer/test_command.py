@@ -1,0 +1,260 @@
+"""`replog import` with real nodes: what it appends when it is repeated, changed or interrupted."""
+
+import gzip
+import json
+import re
+import shlex
+import signal
+import sys
+import uuid
+from contextlib import ExitStack, closing
+
+import pytest
+
+from replog import Client
+from replog.importer.state import open_state
+from replog.outbox.sqlite import SqliteDatabase
+from replog.outbox.table import OutboxTable
+from replog.testing import free_ports
+from tests.cli.runner import invoke
+from tests.support.cluster import MASTER, S1, ProcessCluster, clean_environment
+from tests.support.commands import running
+from tests.support.joined_cluster import JoinedCluster
+from tests.support.launching import launch
+from tests.support.terminal import Terminal
+from tests.support.waiting import DEADLINE_S, wait_until
+
+SMALL_LIMITS = ["--batch-entries-max", "10", "--message-bytes-max", "500"]
+
+
+def events(start, stop):
+    return [f'{{"n":{number},"note":"confidential"}}' for number in range(start, stop)]
+
+
+class Importer:
+    """Imports into a topic of its own."""
+
+    def __init__(self, url, directory):
+        self.url, self.directory, self.topic = url, directory, uuid.uuid4().hex
+        self.state = directory / "state 100%?a=b"
+
+    def write(self, name, messages):
+        path = self.directory / name
+        path.write_text("".join(f"{message}\n" for message in messages))
+        return path
+
+    def command(self, *arguments):
+        topic = () if "--resume" in arguments else ("--topic", self.topic)
+        return [*map(str, ["import", "--url", self.url, "--state", self.state, *topic, *arguments])]
+
+    def run(self, *arguments, code=0, **options):
+        result = invoke(*self.command(*arguments), **options)
+        assert result.exit_code == code, result.output
+        return result.output
+
+    def interrupt(self, *arguments, number=signal.SIGTERM):
+        """Stop an import after the log has stored the second batch, which stays in the outbox."""
+        delete = OutboxTable.delete
+
+        def delete_or_stop(table, batch):
+            if batch.rows[0].id > 1:
+                signal.raise_signal(number)
+            delete(table, batch)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(OutboxTable, "delete", delete_or_stop)
+            return self.run(*arguments, code=128 + number)
+
+    def stored(self):
+        with Client(self.url) as client:
+            return [entry.message for entry in client.read(topic=self.topic)]
+
+    @property
+    def state_has_messages(self):
+        return any(b"confidential" in path.read_bytes() for path in self.state.iterdir())
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("import")
+    with ProcessCluster(directory, secondaries=1, master_options=SMALL_LIMITS) as cluster:
+        yield cluster.start_all()
+
+
+@pytest.fixture
+def importer(cluster, tmp_path):
+    return Importer(cluster.master.url, tmp_path)
+
+
+def test_import_appends_each_file_once_and_keeps_no_message(importer, tmp_path):
+    first, second = importer.write("a", events(0, 25)), importer.write("b", events(25, 30))
+    summary, search = importer.run(first).split(" Try: ")
+    assert summary == "Imported 25 entries."
+    assert events(24, 25)[0] in invoke(*shlex.split(search)[1:]).stdout
+    assert "5 entries; 25 had already" in importer.run(first, second, second)
+    (tmp_path / "a.gz").write_bytes(gzip.compress(first.read_bytes()))
+    assert "0 entries; 30 had already" in importer.run(tmp_path / "a.gz", second)
+    assert "0 entries; 5 had already" in importer.run(second, "--dry-run")
+    assert importer.stored() == events(0, 30)
+    assert not importer.state_has_messages
+    assert not any(p.stat().st_mode & 0o077 for p in (importer.state, *importer.state.iterdir()))
+
+
+@pytest.mark.parametrize("bad", ["{", json.dumps({"a": "x" * 500})], ids=["cut off", "oversized"])
+def test_bad_record_in_the_last_file_stores_nothing(importer, bad):
+    files = importer.write("a", events(0, 25)), importer.write("b", ["{}", bad])
+    assert f"{files[1]}, line 2: " in importer.run(*files, code=2)
+    assert importer.stored() == []
+    assert not importer.state_has_messages
+    importer.run(files[0], importer.write("b", ["{}"]))
+    assert importer.stored() == [*events(0, 25), "{}"]
+
+
+def test_changed_content_or_options_need_a_flag_that_is_safe_to_repeat(importer):
+    importer.run(path := importer.write("a", events(0, 2)))
+    assert "options have changed" in importer.run(path, "--format", "lines", code=2)
+    assert "file has changed" in importer.run(importer.write("a", events(0, 3)), code=2)
+    importer.run(path, "--accept-changes")
+    importer.run(path, "--accept-changes")
+    assert importer.stored() == events(0, 2) + events(0, 3)
+
+
+def test_pipe_is_recognised_by_its_content_and_refused_if_it_has_grown_or_is_empty(importer):
+    for start, stop, code in [(1, 3, 0), (1, 3, 0), (1, 4, 2), (0, 3, 2), (0, 0, 2), (3, 5, 0)]:
+        importer.run("-", stdin="\n".join(events(start, stop)), code=code)
+    assert importer.stored() == events(1, 5)
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_interrupted_import_continues_without_duplicates(importer, number):
+    path = importer.write("a", events(0, 35))
+    assert "confirmed 10 of 35" in importer.interrupt(path, number=number)
+    assert importer.stored() == events(0, 20)
+    importer.run(path, importer.write("b", events(35, 40)))
+    assert importer.stored() == events(0, 40)
+
+
+def test_unfinished_import_blocks_a_changed_one_and_resumes_without_its_file(importer):
+    importer.interrupt(importer.write("a", events(0, 35)))
+    assert "--resume" in importer.run(importer.write("a", ["{}"]), "--accept-changes", code=2)
+    importer.run("--resume")
+    importer.run("--resume", code=3)
+    assert importer.stored() == events(0, 35)
+
+
+def test_abandoning_remembers_which_files_may_be_in_the_log(importer):
+    done, sent, unsent = (importer.write(str(n), events(n, n + 10)) for n in (0, 10, 20))
+    importer.interrupt(done, sent, unsent)
+    assert importer.state_has_messages
+    assert "first 10 of 30 records, and the next 10" in importer.run("--abandon")
+    assert not importer.state_has_messages
+    assert "abandoned" in importer.run(sent, code=2)
+    importer.run(done, unsent)
+    assert importer.stored() == events(0, 30)
+
+
+def test_full_disk_while_staging_stores_nothing(importer, monkeypatch):
+    path, execute_many = importer.write("a", events(0, 5000)), SqliteDatabase.execute_many
+
+    def with_full_disk(database, *arguments):
+        database.execute("PRAGMA max_page_count = 1")
+        execute_many(database, *arguments)
+
+    monkeypatch.setattr(SqliteDatabase, "execute_many", with_full_disk)
+    assert "disk is full" in importer.run(path, code=1)
+    assert importer.stored() == []
+    assert not importer.state_has_messages
+
+
+def test_dry_run_needs_no_node_and_leaves_no_state(tmp_path):
+    importer = Importer(f"http://127.0.0.1:{free_ports(1)[0]}", tmp_path)
+    output = importer.run(importer.write("a", events(0, 30)), "--dry-run", "--topic", "{n}")
+    assert "JSON Lines, 30 records" in output
+    assert "10 other topics: 10 entries" in output
+    assert not importer.state.exists()
+
+
+@pytest.mark.parametrize(
+    "option",
+    ["--topic={a", "--topic=a*", "--encoding=base64", "--delimiter=ab", "--split=", "--resume"],
+)
+def test_bad_option_is_refused_before_the_state_is_created(importer, option):
+    assert option.partition("=")[0] in importer.run(importer.write("a", ["{}"]), option, code=2)
+    assert not importer.state.exists()
+
+
+def test_second_import_waits_for_the_first(importer):
+    importer.run(importer.write("a", events(0, 1)))
+    [database] = importer.state.glob("*.db")
+    with ExitStack() as first:
+        first.enter_context(open_state(database, on_wait=pytest.fail))
+        with running(*importer.command(importer.write("b", events(1, 2)))) as second:
+            assert "waiting" in second.stderr.readline()
+            first.close()
+            assert second.wait(DEADLINE_S) == 0
+    assert importer.stored() == events(0, 2)
+
+
+@pytest.mark.slow
+def test_terminal_shows_the_progress_and_the_remaining_time(importer, tmp_path):
+    arguments = importer.command(importer.write("a", events(0, 100_000)))
+    progress = re.compile(r"appending 100000 entries: \d+%, .* left")
+    command = shlex.join([sys.executable, "-m", "replog", *arguments])
+    with closing(Terminal(command, tmp_path)) as terminal:
+        terminal.read_until(progress.search)
+    assert progress.search(terminal.shown)
+
+
+def test_import_through_a_secondary_reaches_the_fixed_master(importer, cluster):
+    importer.run(importer.write("a", events(0, 25)), "--url", cluster.url(S1))
+    assert importer.stored() == events(0, 25)
+
+
+def test_restored_log_keeps_its_imports_and_another_log_gets_its_own(importer, tmp_path):
+    before, after = importer.write("a", events(0, 5)), importer.write("b", events(5, 9))
+    importer.run(before)
+    with ProcessCluster(tmp_path, secondaries=0) as other:
+        importer.url = other.start_all().master.url
+        importer.run(before)
+        assert invoke("backup", tmp_path / "backup", "--url", importer.url).exit_code == 0
+        importer.run(after)
+        other.stop(MASTER)
+        other.empty(MASTER)
+        restored = invoke("restore", "--from", tmp_path / "backup", other.master.data)
+        assert restored.exit_code == 0, restored.output
+        other.start_all()
+        assert "5 had already" in importer.run(before)
+        assert "was restored" in importer.run(before, after, code=2)
+        importer.run(before, after, "--accept-changes")
+        assert importer.stored() == events(0, 9)
+
+
+def test_import_survives_a_refused_token_and_the_death_of_the_command_and_the_master(tmp_path):
+    messages = [
+        f'{{"org":"{"a" if n < 20 else "b"}","n":{n},"text":"{"x" * 100_000}"}}' for n in range(120)
+    ]
+    with JoinedCluster(tmp_path) as cluster, cluster.client() as client:
+        importer = Importer(",".join(cluster.urls), tmp_path)
+        importer.topic, path = "{org}/audit", importer.write("events", messages)
+        limited = cluster.create_token("a", "append:a/")
+        assert "refused row 21" in importer.run(path, env=limited, code=1)
+
+        writer, master = cluster.create_token("writer", "append"), cluster.current_master()
+        # With a frozen secondary, `-w all` holds the command between an append and its delete.
+        frozen = next(node for node in cluster.node.values() if node is not master)
+        frozen.send(signal.SIGSTOP)
+        arguments = importer.command(path, "-w", "all", "--url", master.url)
+        command = launch(arguments, clean_environment(writer), tmp_path / "output")
+        try:
+            wait_until(
+                lambda: cluster.request(master.name, "GET", "/logs/21").status_code == 200,
+                "the next batch is stored",
+            )
+        finally:
+            command.kill()
+            command.wait()
+        master.end(signal.SIGKILL)
+        frozen.send(signal.SIGCONT)
+
+        importer.run(path, env=cluster.admin)
+        assert [entry.message for entry in client.read(level="master")] == messages
