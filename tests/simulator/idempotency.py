@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from replog.core.effects import AppendOutcome, AppendPending, RefusalReason, Refused, Stored
 from tests.simulator.payloads import COMMON_PAYLOADS
 from tests.simulator.reader import ParsedBatch
-from tests.simulator.requests import Append
+from tests.simulator.requests import CUSTOMERS, Append
 from tests.simulator.violation import raise_violation
 
 REFUSALS_AFTER_KEY_LOOKUP = frozenset(
@@ -33,6 +33,7 @@ class IdempotencyChecker:
         attempts: Every append that ever carried a message.
         key_of: The key of each message that has one.
         ids_of, key_at: The keys of the committed log, indexed by key and by id.
+        customer_at: The customer of each committed entry that has one.
     """
 
     messages: list[bytes]
@@ -42,6 +43,7 @@ class IdempotencyChecker:
     key_of: dict[bytes, str] = field(default_factory=dict)
     ids_of: dict[str, list[int]] = field(default_factory=dict)
     key_at: dict[int, str] = field(default_factory=dict)
+    customer_at: dict[int, str] = field(default_factory=dict)
     committed_at: dict[int, int] = field(default_factory=dict)
     topic_ids: dict[str, list[int]] = field(default_factory=dict)
     _request_by_first_id: dict[int, int] = field(default_factory=dict)
@@ -66,8 +68,14 @@ class IdempotencyChecker:
 
     # --- the log ------------------------------------------------------------------------
 
+    def uses(self, key: str | None, customer: str | None) -> list[int]:
+        """Return the ids with `key` that count for a customer. All count for any other client."""
+        ids = self.ids_of.get(key, ())
+        return [one for one in ids if customer in (None, self.customer_at.get(one))]
+
     def record_commit(self, batch: ParsedBatch, *, now: int) -> None:
-        """Record a committed batch, and check that each key occurs once in its window."""
+        """Record a committed batch, and check that each key is new for its client."""
+        self.customer_at.update(pair for pair in batch.topics if pair[1] in CUSTOMERS)
         in_batch: dict[str, list[int]] = {}
         for entry_id, key in batch.keys:
             in_batch.setdefault(key, []).append(entry_id)
@@ -82,12 +90,12 @@ class IdempotencyChecker:
         for key, ids in in_batch.items():
             if len(ids) != 1 and (len(ids) != 2 or not self._share_one_key(key, ids[0], ids[1])):
                 raise_violation("P6", f"key {key} occurs at ids {ids} in one batch")
-            before = self.ids_of.setdefault(key, [])
+            before = self.uses(key, self.customer_at.get(ids[0]))
             if before and before[-1] > self.trimmed_id and ids[0] - before[-1] <= self.window:
                 raise_violation(
                     "P6", f"key {key} occurs at ids {before} and {ids}; the window is {self.window}"
                 )
-            before += ids
+            self.ids_of.setdefault(key, []).extend(ids)
             self.key_at.update((entry_id, key) for entry_id in ids)
 
     def _check_authors(self, batch: ParsedBatch) -> None:
@@ -137,6 +145,7 @@ class IdempotencyChecker:
         stop = first_id - 1 + len(append.messages)
         return first_id >= 1 and (
             tuple(self.messages[first_id - 1 : stop]) == append.messages
+            and self.customer_at.get(first_id) == append.customer
             and all(
                 key is None or self.key_at.get(first_id + index) == key
                 for index, key in enumerate(append.keys)
@@ -151,7 +160,7 @@ class IdempotencyChecker:
         """Return the id of the latest use in the window of each of the append's keys."""
         window_start = self._window_start
         for key in append.keys:
-            ids = self.ids_of.get(key) if key is not None else None
+            ids = self.uses(key, append.customer)
             if ids and ids[-1] >= window_start:
                 yield ids[-1]
 
@@ -195,6 +204,8 @@ class IdempotencyChecker:
             key = self.key_at.get(outcome.id or 0)
             if key not in append.keys:
                 raise_violation("P6", f"{append} received {outcome}, but that entry has key {key}")
+            if outcome.id not in self.uses(key, append.customer):
+                raise_violation("P6", f"{append} received {outcome} for another customer's key")
             is_same_append = self._matches_stored_append(append)
             if is_same_append:
                 raise_violation(
@@ -221,6 +232,7 @@ class IdempotencyChecker:
         is_known = False
         for key, expected in indexes.items():
             ids = self.ids_of.get(key, [])
+            ids = [one for one in ids if self.customer_at.get(one) == append.customer]
             older, last = ids[: -len(expected)], ids[-len(expected) :]
             if len(last) != len(expected) or (older and older[-1] >= window_start):
                 return False

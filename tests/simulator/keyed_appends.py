@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from replog.core.effects import AppendOutcome, AppendPending, Refused
 from replog.core.write_concern import WriteConcern
 from tests.simulator.payloads import draw_payloads, unique_payloads
-from tests.simulator.requests import CONCERNS, Append, KeyedAppend
+from tests.simulator.requests import CONCERNS, CUSTOMERS, Append, KeyedAppend
 
 if TYPE_CHECKING:
     from random import Random
@@ -66,6 +66,7 @@ class KeyedAppends:
             timeout=timeout,
             keys=keyed_append.keys,
             expect=keyed_append.expect,
+            customer=keyed_append.customer,
             node=node,
         )
         if append is not None:
@@ -80,8 +81,10 @@ class KeyedAppends:
         keyed_append = random.choice(
             unconfirmed if unconfirmed and random.random() < 0.6 else self.recent
         )
-        if random.random() < 0.12:
+        if (chance := random.random()) < 0.12:
             keyed_append = self._with_misused_key(keyed_append)
+        elif chance < 0.3:
+            keyed_append = self._from_another_customer(keyed_append)
         concern, timeout = draw_write_options(random)
         self.send(keyed_append, concern=concern, timeout=timeout)
 
@@ -104,6 +107,16 @@ class KeyedAppends:
             if key is not None
         )
 
+    def _from_another_customer(self, original: KeyedAppend) -> KeyedAppend:
+        """Create an append with the same keys, and sometimes even with the same messages."""
+        clients, random, messages = self.clients, self.clients.world.random, original.messages
+        clients.world.count("key used by another customer")
+        if random.random() < 0.5:
+            messages = unique_payloads(clients.next_number(), entries=len(messages), size=8)
+        customer = random.choice([one for one in CUSTOMERS if one != original.customer])
+        self.recent.append(KeyedAppend(messages, original.keys, None, customer))
+        return self.recent[-1]
+
     def _with_misused_key(self, keyed_append: KeyedAppend) -> KeyedAppend:
         """Misuse a key by sending it with a different message or with only part of the append."""
         clients = self.clients
@@ -114,8 +127,8 @@ class KeyedAppends:
             messages = unique_payloads(
                 clients.next_number(), entries=len(keyed_append.messages), size=8
             )
-            return KeyedAppend(messages, keyed_append.keys, None)
-        return KeyedAppend(keyed_append.messages[:part], keys, None)
+            return KeyedAppend(messages, keyed_append.keys, None, keyed_append.customer)
+        return KeyedAppend(keyed_append.messages[:part], keys, None, keyed_append.customer)
 
     def count_response(self, append: Append, outcome: AppendOutcome) -> None:
         """Count the special cases among the responses."""
@@ -132,7 +145,7 @@ class KeyedAppends:
             if isinstance(outcome, AppendPending):
                 world.count("replayed: AppendPending")
         elif append.keys and len(
-            world.checker.keys.ids_of.get(_first_key(append), ())
+            world.checker.keys.uses(_first_key(append), append.customer)
         ) > _first_key_count(append):
             world.count("stored again beyond the window")
 

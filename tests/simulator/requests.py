@@ -12,6 +12,8 @@ from replog.core.write_concern import WriteConcern
 
 CONCERNS: tuple[WriteConcern | None, ...] = (None, None, 1, 1, 2, 3, "majority", "all", "all", 0, 9)
 AUTHORS = ("orders", "billing", None)
+CUSTOMERS = ("acme/", "globex/", "initech/")
+"""Each is the only topic of a customer, and the prefix to which its token is limited."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -44,6 +46,7 @@ class Append(AckRequest):
         keys: As in `AppendRequested`. A retry is another `Append` with the same keys.
         expect: The last id that the log must have for the append to be stored (P6).
         conditions: For each topic, the id after which it must have no entry.
+        customer: One of `CUSTOMERS`, or None if the token is not limited.
         first_id: The id of its first entry, once that is known.
         is_connected: Whether the client is still waiting for the response or has received it.
     """
@@ -56,6 +59,7 @@ class Append(AckRequest):
     outcome: AppendOutcome | None = None
     is_connected: bool = True
     conditions: dict[str, int] = field(default_factory=dict)
+    customer: str | None = None
 
     @property
     def last_id(self) -> int | None:
@@ -109,4 +113,5 @@ class KeyedAppend:
     messages: tuple[bytes, ...]
     keys: tuple[str | None, ...]
     expect: int | None
+    customer: str | None = None
     attempts: list[Append] = field(default_factory=list)

@@ -122,6 +122,22 @@ def store_an_in_flight_key_twice(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(KeyWindow, "find_key_in_flight", lambda self, keys: None)
 
 
+def share_keys_among_customers(patch: pytest.MonkeyPatch) -> None:
+    """A customer's append is refused because another customer has used its key."""
+    patch.setattr(StoredKeys, "topics_outside", lambda *args: {})
+
+
+def check_only_the_newest_use_of_a_key(patch: pytest.MonkeyPatch) -> None:
+    """A retry misses its entry if another customer has used the key since."""
+    original = KeyWindow.candidate_ids
+
+    def buggy(self: KeyWindow, keys: tuple[str | None, ...], **options):
+        candidates = original(self, keys, **options)
+        return candidates and tuple(ids[-1:] for ids in candidates)
+
+    patch.setattr(KeyWindow, "candidate_ids", buggy)
+
+
 def write_no_keys(patch: pytest.MonkeyPatch) -> None:
     """Idempotency keys are kept in memory but not written to batch trailers."""
     original = Log.append
@@ -196,6 +212,13 @@ BUGS = (
         "check conditions against unsynced data", "P6", check_conditions_against_unsynced_data
     ),
     PlantedBug("store an in flight key twice", "P6", store_an_in_flight_key_twice, focus="retry"),
+    PlantedBug("share keys among customers", "P6", share_keys_among_customers, focus="retry"),
+    PlantedBug(
+        "check only the newest use of a key",
+        "P6",
+        check_only_the_newest_use_of_a_key,
+        focus="retry",
+    ),
     PlantedBug("write no keys", "P6", write_no_keys),
     PlantedBug("shorten the key window by one", "P6", shorten_the_key_window_by_one, focus="retry"),
     PlantedBug("ignore conditions", "P6", ignore_conditions),

@@ -15,6 +15,7 @@ from itertools import compress
 
 from replog.core.events import RequestId
 from replog.core.leader.append.request import Append
+from replog.core.topics import ALL_TOPICS, KeyScope
 from replog.core.types import NO_ENTRY, EntryId
 
 KEY_WINDOW_ENTRIES = 100_000
@@ -37,7 +38,11 @@ class KeyWindow:
     is_loading: bool = False
     generation: int = 0
     _ids_by_hash: OrderedDict[int, tuple[EntryId, ...]] = field(default_factory=OrderedDict)
+    _topics_by_id: dict[EntryId, str] = field(default_factory=dict)
+    """The topics of the entries that a lookup has found outside its key scope."""
     _in_flight: dict[str, dict[RequestId, Append]] = field(default_factory=dict)
+    """Safety: a key is in flight for one append at a time, whatever the scopes. A trailer that has
+    a key twice would describe two customers' appends as a single one."""
     _awaited_keys: dict[RequestId, str] = field(default_factory=dict)
 
     # --- stored keys --------------------------------------------------------------------
@@ -57,6 +62,7 @@ class KeyWindow:
     def reset(self) -> None:
         """Forget all keys, because batches fetched from another node have changed the log."""
         self._ids_by_hash.clear()
+        self._topics_by_id.clear()
         self.is_loaded = self.is_loading = False
         self.generation += 1
 
@@ -85,20 +91,29 @@ class KeyWindow:
                 entry_id,
             )
 
+    def record_topics(self, topics: Iterable[tuple[EntryId, str]], *, last_id: EntryId) -> None:
+        """Remember entries' topics, so that a key that N customers use does not cost N reads."""
+        self._topics_by_id.update(topics)
+        if len(self._topics_by_id) > self.size_entries * 5 // 4:  # The slack makes this rare.
+            first_id, known = self.first_id(last_id), self._topics_by_id.items()
+            self._topics_by_id = {one: topic for one, topic in known if one >= first_id}
+
     def candidate_ids(
-        self, keys: tuple[str | None, ...], *, last_id: EntryId
+        self, keys: tuple[str | None, ...], *, last_id: EntryId, scope: KeyScope = ALL_TOPICS
     ) -> tuple[tuple[EntryId, ...], ...] | None:
         """For each key, return the ids of the recent entries whose key has the same hash.
 
-        Returns None if no key has a match.
+        Entries that are known to be outside `scope` are left out. Returns None if none remains.
         """
         if self._ids_by_hash.keys().isdisjoint(map(hash, _present(keys))):
             return None
         stored_ids = [() if key is None else self._ids_by_hash.get(hash(key), ()) for key in keys]
-        first_id = self.first_id(last_id)
-        in_window = tuple(
-            tuple(known_id for known_id in ids if known_id >= first_id) for ids in stored_ids
-        )
+        first_id, topics = self.first_id(last_id), self._topics_by_id
+
+        def may_count(one: EntryId) -> bool:
+            return one >= first_id and (one not in topics or topics[one].startswith(scope))
+
+        in_window = tuple(tuple(filter(may_count, ids)) for ids in stored_ids)
         return in_window if any(in_window) else None
 
     # --- keys in flight -----------------------------------------------------------------
