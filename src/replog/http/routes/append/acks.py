@@ -11,6 +11,7 @@ from starlette.types import Receive, Scope, Send
 
 from replog.core.effects import RefusalReason, Refused
 from replog.core.errors import StorageError
+from replog.core.topics import KeyScope
 from replog.core.types import EntryId, Epoch, NodeId
 from replog.core.write_concern import WriteConcern
 from replog.credentials.tokens import Right
@@ -22,7 +23,7 @@ from replog.http.api_schema import (
     integer_parameter,
     seconds_parameter,
 )
-from replog.http.auth import HIDDEN_HASH, Access, refuse_ingest_keys
+from replog.http.auth import HIDDEN_HASH, Access, key_scope_headers, refuse_ingest_keys
 from replog.http.bodies.body import discard_body
 from replog.http.limits import Limits
 from replog.http.peers.forwarding import (
@@ -158,7 +159,7 @@ class AcksRoute:
         entry_id = EntryId(_ID_PARAMETER.parse_or_raise(scope["path_params"]["id"]))
         params = PARAMETERS.parse(scope["query_string"])
         concern, wait_s = WRITE_CONCERN_PARAMETER(params), _WAIT_PARAMETER(params) or 0.0
-        key, holder = _KEY_PARAMETER(params), self._access.holder(dict(headers))
+        key, holder = _KEY_PARAMETER(params), self._access.author(dict(headers))
         refuse_ingest_keys(holder, [key])
         clock = asyncio.get_running_loop().time
         started_at = clock()
@@ -168,12 +169,13 @@ class AcksRoute:
 
         def make_request() -> ForwardedRequest:
             query = urlencode({**params, _WAIT_PARAMETER.name: remaining_s()})
-            return ForwardedRequest("GET", f"{LOGS_PATH_PREFIX}{entry_id}/acks?{query}")
+            target = f"{LOGS_PATH_PREFIX}{entry_id}/acks?{query}"
+            return ForwardedRequest("GET", target, key_scope_headers(holder.key_scope, target))
 
         response = await self._forwarder.on_master(
             scope,
             make_request,
-            lambda: self._serve_locally(entry_id, concern, key, remaining_s()),
+            lambda: self._serve_locally(entry_id, concern, key, holder.key_scope, remaining_s()),
             timeout_s=wait_s + MASTER_WAIT_TIMEOUT_S,
             is_repeatable=True,
         )
@@ -183,7 +185,12 @@ class AcksRoute:
         await send_response(send, response.status, response.headers, body)
 
     async def _serve_locally(
-        self, entry_id: EntryId, concern: WriteConcern | None, key: str | None, wait_s: float
+        self,
+        entry_id: EntryId,
+        concern: WriteConcern | None,
+        key: str | None,
+        key_scope: KeyScope,
+        wait_s: float,
     ) -> CompleteResponse | None:
         """Respond as the master. Return None if the request must go to the next master."""
         raise_if_trimmed(entry_id, self._node.first_id)
@@ -193,7 +200,7 @@ class AcksRoute:
         try:
             receipt = await self._node.receipt(entry_id, concern=concern, timeout_s=wait_s)
             if key is not None and isinstance(receipt, Receipt):
-                await self._require_key(entry_id, key)
+                await self._require_key(entry_id, key, key_scope)
         except StorageError as error:
             raise translate_read_error(error) from error
         finally:
@@ -205,12 +212,12 @@ class AcksRoute:
             return None
         raise HttpError(self._refusal_problem(receipt))
 
-    async def _require_key(self, entry_id: EntryId, key: str) -> None:
-        """Raise `unknown-id` unless the entry was appended with `key`.
+    async def _require_key(self, entry_id: EntryId, key: str, key_scope: KeyScope) -> None:
+        """Raise `unknown-id` unless the entry was appended with `key`, and is in `key_scope`.
 
         The key is read from the log, so this works however long ago the append was.
         """
-        if await self._node.reader.key_of(entry_id) != key:
+        if not await self._node.reader.has_key(entry_id, key, key_scope):
             detail = (
                 f"Entry {entry_id} does not have this idempotency key. If an append with the key "
                 "got this id, the log has lost it: append it again with the same key."
