@@ -227,3 +227,23 @@ def test_a_quoted_key_is_read_however_it_is_escaped():
         HttpError, match="is 513 bytes with its quotes, but a key is limited to 255"
     ):
         KEY_HEADER.parse_or_raise(f'"{longest}a"')
+
+
+@pytest.mark.parametrize("event", ['{"user":"ü","n":1.10}', '{"message":"x","tags":[{}]}'])
+@pytest.mark.parametrize(
+    ("kind", "layout"),
+    [(BodyKind.JSON, " %s"), (BodyKind.JSON, '[{"message":1}, %s]'), (BodyKind.LINES, "%s\n")],
+)
+def test_event_without_an_envelope_gets_the_request_that_stores_it(event, kind, layout):
+    with pytest.raises(HttpError) as caught:
+        parse_append((layout % event).encode(), kind, b"", (), LIMITS)
+    corrected = caught.value.problem.detail.partition(", send ")[2].partition(", or post")[0]
+    request = parse_append((layout % corrected).encode(), kind, b"", (), LIMITS)
+    assert json.loads(request.messages[-1]) == event
+
+
+@pytest.mark.parametrize("value", [b"1" * 5000, b"[" * 5000, b"NaN", b'"\\ud83d"'])
+def test_long_or_invalid_event_is_not_repeated_in_the_error(value):
+    with pytest.raises(HttpError) as caught:
+        parse(b'{"user":1,"other":%b}' % value)
+    assert '{"message": {…}}' in caught.value.problem.detail

@@ -55,7 +55,7 @@ def _decode_and_validate(
 ) -> AppendRequest:
     is_array = kind is BodyKind.JSON and body.lstrip(JSON_WHITESPACE).startswith(b"[")
     if not is_array and kind is not BodyKind.LINES:
-        return validate_single(decode_single(body, kind, limits), query, headers, limits)
+        return validate_single(body, decode_single(body, kind, limits), query, headers, limits)
     # A batch can be large, so the checks that do not depend on its content come first.
     size_max = limits.batch_body_bytes_max
     if len(body) > size_max:
