@@ -130,13 +130,29 @@ def test_idle_tail_exits_when_its_output_pipe_closes(node, tmp_path):
     assert (code, stderr.count("reconnecting"), stderr.count("\n")) == (0, 1, 1)
 
 
-def test_ctrl_c_reports_the_last_stored_line_and_exits_130(node, tmp_path):
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+def test_stop_signal_reports_the_last_stored_line_and_how_to_resume(node, tmp_path, number):
     node.script_batch_appended(5, 6)
     command = Piped(tmp_path, node, "append", "-")
     command.stdin.write(b"a\nb\n")
     assert [command.stdout.readline() for _ in range(2)] == [b"5\n", b"6\n"]
-    command.process.send_signal(signal.SIGINT)  # with more input still to come
-    assert command.end() == (130, "stopped: the last stored line is 2, with id 6\n")
+    command.process.send_signal(number)  # with more input still to come
+    code, stderr = command.end()
+    assert code == (130 if number == signal.SIGINT else -number)
+    assert stderr.startswith("stopped: the last stored line is 2, with id 6; to resume")
+    assert "keep an earlier `tail`" in stderr
+    assert stderr.endswith(f"tail -n +3 FILE | replog append - --url {node.url}\n")
+
+
+def test_stop_signal_lets_the_batch_in_flight_finish(node, tmp_path):
+    node.script_batch_appended(5, 6)
+    node.responses = [replace(node.responses[0], waits=True)]
+    command = Piped(tmp_path, node, "append", "-")
+    command.stdin.write(b"a\nb\n")
+    wait_until(lambda: node.requests, "the batch has arrived")
+    command.process.send_signal(signal.SIGTERM)
+    node.release()
+    assert "tail -n +3 FILE" in command.end()[1]
 
 
 def test_ctrl_c_while_an_append_waits_leaves_no_traceback(node, tmp_path):
