@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from replog.cli.output import ExitCode, fail
+from replog.cli.output import ExitCode, fail, print_note
 from replog.core.text import printable
 
 if TYPE_CHECKING:
@@ -30,18 +32,51 @@ def require_text(option: str, text: str) -> None:
         fail(f"{option}: expected UTF-8 text that is not empty", ExitCode.USAGE)
 
 
-def parse_conditions(where: list[str] | None) -> list[str]:
-    """Refuse a `--where` without an operator, which a shell may have taken for a redirection."""
+def parse_conditions(where: list[str] | None, *, is_consumer: bool = False) -> list[str]:
+    """Validate the values of `--where`, and correct or point out those that would mislead."""
+    if not where:
+        return []
+    from replog.cli.filter_mistakes import expand_list, has_misspelled_time
     from replog.client.arguments import validate_where
+    from replog.client.consumer.options import consumer_conditions
 
-    for text in where or []:
+    for text in where:
         require_text("--where", text)
         try:
             validate_where(text)
-        except ValueError:
+        except ValueError:  # A shell may have taken the operator for a redirection.
             expected = "PATH=VALUE, such as user.id=42, or another condition in quotes: 'n>=400'"
             fail(f'--where: got "{printable(text)}", expected {expected}', ExitCode.USAGE)
-    return where or []
+    where = [*consumer_conditions(where)] if is_consumer else where
+    for condition in filter(has_misspelled_time, to_field_conditions(where)):
+        print_note(
+            f'--where: "{printable(condition.value)}" is compared as text. To compare times, give '
+            "a valid date or time such as 2026-02-01 or 2026-02-01T09:00+01:00"
+        )
+    added = []
+    for text in where:
+        if choices := expand_list(text, where):
+            print_note(f'--where: reading "{text}" as{format_conditions(choices)}')
+            added += choices
+    return [*where, *added]
+
+
+def format_conditions(where: Sequence[str]) -> str:
+    """Return the conditions as options of a suggested command, each after a space."""
+    return "".join(f" --where {shlex.quote(text)}" for text in where)
+
+
+def print_mistakes(where: Sequence[str]) -> None:
+    """Say why the conditions may match nothing, if they have a known mistake."""
+    if not where:
+        return
+    from replog.cli.filter_mistakes import find_mistakes
+
+    mistakes = find_mistakes(where)
+    for reason in mistakes.reasons:
+        print_note(f"--where: {printable(reason)}")
+    if mistakes.corrected:
+        print_note(f"you may have meant:{printable(format_conditions(mistakes.corrected))}")
 
 
 def to_field_conditions(where: list[str]) -> tuple[FieldCondition, ...]:

@@ -6,7 +6,7 @@ import shlex
 from dataclasses import dataclass
 from typing import TypedDict
 
-from replog.cli.filters import parse_conditions, require_text
+from replog.cli.filters import parse_conditions, print_mistakes, require_text
 from replog.cli.output import ExitCode, fail, parse_topic, print_note, program_name, topic_option
 from replog.core.text import printable
 
@@ -78,6 +78,7 @@ class ReadOptions:
 def print_no_match_hints(filters: Filters) -> None:
     for option in dict(search_options(filters)):
         print_note(f"no matches: {option} {_NO_MATCH_HINTS[option]}")
+    print_mistakes(filters["where"])
 
 
 def print_empty_period(since: str | None, until: str | None, topic: str | None = None) -> None:

@@ -1,0 +1,136 @@
+"""Recognises the conditions of `--where` that probably do not say what was meant.
+
+PURE. Nearly every such condition can also be right: `action=s3:*` may be a real value, and
+`tags=a` with `tags=b` matches an array. Most corrections are therefore only suggested.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import accumulate, product
+
+from replog.storage.reading.condition_parser import ConditionError, parse_conditions
+from replog.storage.reading.field_conditions import RANGE_OPERATORS, FieldCondition, Operator
+from replog.storage.reading.instants import parse_instant
+from replog.storage.reading.json_search import has_fields
+
+_PATH = r"[\w.@$-]+"
+_PLAIN_LIST = re.compile(rf"({_PATH}\|=)([\w.@:/-]+(?:[,|][\w.@:/-]+)+)")
+_EQUALITY = re.compile(rf"({_PATH})\|?=+(.+)")
+_AND = re.compile(rf"(?:\s(?i:and)\s|&&?|[,;\s])\s*(?={_PATH}(?:[!^|]?=|[<>]))")
+_OR = re.compile(r"\s(?i:or)\s|,|\|\|?")
+_TIME_LIKE = re.compile(
+    r"(?:\d{4}[-/.]\d\d?[-/.]\d\d?|\d\d?[-/.]\d\d?[-/.]\d{4})(?:[Tt ].*)?|\d{4}-\d"
+    r"|-?\d{1,3}[smhdw]|(?i:now|today|yesterday)\b.*"
+)
+_REWRITES = (
+    (r"=([!<>^])([^=<>]+)", r"\2=\3", "the operators are written !=, <=, >= and ^="),
+    (r"\^?=([^*%]*)[*%]", r"^=\2", "a value has no wildcards, but ^= finds a prefix"),
+    (r"\^?=(?:~|.*\*|%).*", None, "a value has no patterns, but --contains finds a part of it"),
+    (r"([|^]?=)[\u2018\u201c`](.*)[\u2019\u201d`]", r"\2\3", "these quotes are part of the value"),
+    (r"=(?:True|TRUE)", "=true", "JSON writes true in lower case"),
+    (r"=(?:False|FALSE)", "=false", "JSON writes false in lower case"),
+    (r"=(?:None|NULL|nil)", "=null", "JSON writes an absent value as null"),
+    (r"=(\d{4}-\d\d(?:-\d\d)?)", r"^=\2", "= needs the whole value, with its time of day"),
+    (r"=\d{4}-\d\d-\d\d[T ].*", None, "= compares text, and only a range compares times"),
+    (r"(>=|<)(20\d\d)", r"\2\3-01-01", "a number as the bound finds no dates"),
+    (r"([<>]=?)(20\d\d)([01]\d)([0-3]\d)", r"\2\3-\4-\5", "a number as the bound finds no dates"),
+)
+"""A pattern for the text after the path (which is group 1), its replacement, and the reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class Mistakes:
+    """Why conditions may match nothing, and all conditions after the correction, if one exists."""
+
+    reasons: tuple[str, ...]
+    corrected: tuple[str, ...]
+
+
+def expand_list(text: str, where: Sequence[str]) -> list[str]:
+    """Return a condition for each value of `type|=a,b`, or nothing if `text` is no such list.
+
+    The meaning is clear only for a path's single `|=`, which would otherwise offer no choice.
+    """
+    match = _PLAIN_LIST.fullmatch(text)
+    if match is None or sum(other.startswith(match[1]) for other in where) > 1:
+        return []
+    return [match[1] + value for value in dict.fromkeys(_OR.split(match[2]))]
+
+
+def has_misspelled_time(condition: FieldCondition) -> bool:
+    """Return whether the bound of a range looks like a time, but is compared as text."""
+    is_suspect = condition.operator in RANGE_OPERATORS and _TIME_LIKE.fullmatch(condition.value)
+    return bool(is_suspect) and parse_instant(condition.value) is None
+
+
+def find_mistakes(where: Sequence[str]) -> Mistakes:
+    """Examine valid conditions."""
+    reasons, corrected = [*_describe_empty_ranges(where)], list[str]()
+    for text in where:
+        reason, replacements = _correct(text, where) or ("", [text])
+        reasons += [reason] if reason else []
+        corrected += [one for one in replacements if not reason or one not in corrected]
+    try:
+        parse_conditions(corrected, is_literal=False)
+    except ConditionError:
+        corrected = []
+    return Mistakes((*dict.fromkeys(reasons),), () if corrected == [*where] else (*corrected,))
+
+
+def _correct(text: str, where: Sequence[str]) -> tuple[str, list[str]] | None:
+    """Return what is wrong with `text`, and the conditions that replace it."""
+    if where.count(text) > 1:
+        has_operator = re.match(rf"{_PATH}[!<>^|]=", text)
+        return (
+            (f"{text} is given twice, which disables its operator", [text])
+            if has_operator
+            else None
+        )
+    equality = _EQUALITY.fullmatch(text)
+    path, value = equality.groups() if equality else ("", "")
+    if path in {"topic", "by", "contains", "since", "until"}:
+        return f'"{path}" is read as a JSON field, and not as the option --{path}', [text]
+    choices = [one.strip(" \"'").removeprefix(f"{path}=") for one in _OR.split(value.strip("[]()"))]
+    is_list = len(choices) > 1 and all(re.fullmatch("[^=<>]+", one) for one in choices)
+    if is_list and not any(f"{path}|={one}" in where for one in choices):
+        alternatives = [f"{path}|={one}" for one in dict.fromkeys(choices)]
+        return f'"{value}" is read as one value', alternatives
+    if len(parts := _AND.split(text)) > 1:
+        if re.search(r"\s(?i:or)\s|\|\|", text):
+            return "there is no OR across fields", [text]
+        return "each condition needs its own --where", [part.strip() for part in parts]
+    for pattern, template, reason in _REWRITES:
+        if match := re.fullmatch(f"({_PATH}){pattern}", text):
+            return reason, [match[1] + match.expand(template) if template else text]
+    rivals = [one for one in where if one.startswith((f"{path}=", f"{path}|="))]
+    if text.startswith(f"{path}=") and len(rivals) > 1:
+        reason = f'all conditions must hold, so "{path}" would have to be an array'
+        return reason, [f"{path}|={value}"]
+    return None
+
+
+def _describe_empty_ranges(where: Sequence[str]) -> Iterator[str]:
+    conditions = parse_conditions(where, is_literal=False)
+    lows = [one for one in conditions if one.operator.value.startswith(">")]
+    highs = [one for one in conditions if one.operator.value.startswith("<")]
+    for low, high in product(lows, highs):
+        is_same_kind = (parse_instant(low.value) is None) == (parse_instant(high.value) is None)
+        if (
+            low.path == high.path
+            and is_same_kind
+            and not (low.test(high.value) and high.test(low.value))
+        ):
+            bounds = " and ".join(one.operator.value + one.value for one in (low, high))
+            yield f"no value is both {bounds}"
+
+
+def has_array(message: str, where: Sequence[str]) -> bool:
+    """Return whether `message` has an array on the path of a condition."""
+    return any(
+        has_fields(message, [FieldCondition(f"{path}.0", "", operator=Operator.PREFIX)])
+        for condition in parse_conditions(where, is_literal=False)
+        for path in accumulate(condition.path.split("."), "{}.{}".format)
+    )
