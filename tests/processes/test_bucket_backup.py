@@ -12,7 +12,7 @@ from replog.testing import free_ports
 from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, S1, ProcessCluster, call, clean_environment
 from tests.support.launching import launch
-from tests.support.seaweedfs import needs_seaweedfs, s3_environment, seaweedfs
+from tests.support.seaweedfs import READ_ONLY_ACCESS_KEY, needs_seaweedfs, s3_environment, seaweedfs
 from tests.support.terminal import Terminal
 from tests.support.variants import BOTH_MODES
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -64,6 +64,37 @@ def test_continuous_backup_survives_the_loss_of_its_node(s3, tmp_path, failover)
     assert (restored.exit_code, restored.stdout) == (0, f"{last_id}\n"), restored.output
 
 
+def test_read_only_search_is_complete_while_the_backup_follows_a_failover(s3, tmp_path):
+    location, output = "s3://logs/searched", tmp_path / "backup.log"
+    reader = s3 | {"AWS_ACCESS_KEY_ID": READ_ONLY_ACCESS_KEY}
+    search, expected = ["get", "--where", "action=pay"], []
+
+    def has_all_matches():
+        result = invoke(*search, "--backup", location, env=reader)
+        lines = result.stdout.splitlines()
+        assert (result.exit_code, lines) == (0, expected[: len(lines)]), result.stderr
+        return lines == expected
+
+    with ProcessCluster(tmp_path, failover=True) as cluster, Client(cluster.urls) as client:
+        cluster.start_all().wait_voting()
+        client.append("first")
+        words = ["backup", location, "--url", ",".join(cluster.urls)]
+        assert "AccessDenied" in invoke(*words, env=reader).stderr
+        assert invoke(*words, env=s3).exit_code == 0
+        backup = launch([*words, "--follow", "--every", "0.1"], clean_environment(s3), output)
+        try:
+            for number in range(5):  # The segment is sealed on the way, and its parts are deleted.
+                if number == 2:
+                    cluster.kill(cluster.current_master())
+                event = f'{{"action":"pay","number":{number}}}'
+                first_id = client.append_many([event, *["x" * 10**6] * 5]).first
+                expected.append(f"{first_id}\t{event}")
+                wait_until(has_all_matches, "the search finds the entry", explain=output.read_text)
+        finally:
+            backup.send_signal(signal.SIGTERM)
+            assert backup.wait(DEADLINE_S) == 0, output.read_text()
+
+
 def test_backup_and_restore_show_progress_on_a_terminal(s3, tmp_path):
     program = "import replog.cli.output as o, replog.__main__ as m"
     program += "; o.PROGRESS_INTERVAL_S = 0; m.main()"
@@ -81,6 +112,7 @@ def test_backup_and_restore_show_progress_on_a_terminal(s3, tmp_path):
         assert invoke("append", "a", "--url", url).exit_code == 0
         assert "entry 1 of 1 from" in shown(f"backup s3://logs/progress --url {url}")
     assert "verifying progress" in shown("restore --from s3://logs/progress restored")
+    assert "searched 0 of 0 MB" in shown("get --backup s3://logs/progress")
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from replog.testing import free_ports
 from tests.support.waiting import DEADLINE_S, wait_until
 
 ACCESS_KEY, SECRET_KEY = "test-access-key", "test-secret-key"
+READ_ONLY_ACCESS_KEY = "test-reader-key"
 
 needs_seaweedfs = pytest.mark.skipif(
     shutil.which("weed") is None, reason="needs weed (the conda-forge package seaweedfs)"
@@ -46,9 +47,15 @@ def seaweedfs(directory: Path, *, prefix: Sequence[str] = ()) -> Iterator[str]:
         prefix: A command that runs its arguments in another network namespace.
     """
     directory.mkdir()
-    credentials = [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]
-    identity = {"name": "test", "actions": ["Admin"], "credentials": credentials}
-    (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    identities = [
+        {
+            "name": key,
+            "actions": actions,
+            "credentials": [{"accessKey": key, "secretKey": SECRET_KEY}],
+        }
+        for key, actions in {ACCESS_KEY: ["Admin"], READ_ONLY_ACCESS_KEY: ["Read", "List"]}.items()
+    ]
+    (directory / "s3.json").write_text(json.dumps({"identities": identities}))
     parts = ("master", "volume", "filer", "s3")
     names = [f"{part}.port{kind}" for part in parts for kind in ("", ".grpc")]
     ports = dict(zip(names, free_ports(len(names)), strict=True))

@@ -25,6 +25,7 @@ metrics_port      the Prometheus endpoint of the mirror, the outbox relay and th
 backup_job        one round of `replog backup`, and the loop of `--follow`
 backup_location   opens a backup in a directory or in a bucket
 backup_restore    the checks and the report that `replog restore` and `replog erase` share
+backup_search     the output and the errors of `replog get --backup`
 directory_check   the offline check of data directories and backups behind `replog verify`
 proof_check       the check of proofs and exports behind `replog verify --key`
 export_selection  the entries that `replog export` includes, and those that it cannot

@@ -1,0 +1,141 @@
+"""`replog get --backup`: prints a search's result, and explains how to continue after a failure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+
+from replog.backup.range_reader import TIME_MS_MAX, BackupGapError, Bounds
+from replog.backup.search import BackupQuery, BackupSearch
+from replog.backup.verification import list_directory
+from replog.cli.backup_location import is_bucket, open_view, parse_location
+from replog.cli.entry_printer import EntryPrinter
+from replog.cli.filters import to_field_conditions
+from replog.cli.output import ExitCode, fail, print_note, program_name
+from replog.cli.positions import parse_time_option
+from replog.cli.selection import (
+    ReadOptions,
+    format_filters,
+    print_empty_period,
+    print_no_match_hints,
+)
+from replog.client.results import Entry, EntryPage, parse_cursor
+from replog.core.errors import ReplogError, StorageError
+from replog.storage.files import DataFiles
+from replog.storage.format.lines import NUMBER_MAX
+from replog.storage.reading.search import SearchFilter
+from replog.storage.reading.topic_index import MATCH_ALL_FILTER
+
+
+def print_from_backup(
+    location: str, entry_id: str | None, options: ReadOptions, printer: EntryPrinter
+) -> None:
+    """Print the entry `entry_id`, or else those of `options`. Raises: CommandError, ReplogError."""
+
+    def show_progress(read_bytes: int, total_bytes: int) -> None:
+        printer.show_progress(f"searched {read_bytes / 1e6:,.0f} of {total_bytes / 1e6:,.0f} MB")
+
+    if not location:
+        fail("--backup: expected a directory or s3://BUCKET/PREFIX", ExitCode.USAGE)
+    query = _to_query(entry_id, options, has_details=printer.has_details)
+    view = open_view(location := parse_location(location))
+    with _translate_read_errors(location):
+        listing = list_directory(DataFiles(view, location), is_bucket=is_bucket(location))
+    search = BackupSearch(view, listing, query, show_progress)
+    try:
+        with printer:
+            for entries in _pages(search, location, options, printer):
+                printer.write(EntryPage(entries, query.log_id_prefix))
+                # With --last, a gap is reported after the entries, and may have shifted them.
+                if printer.is_full and options.last is None:
+                    break
+            if search.coverage.doubts:
+                fail("; ".join(sorted(search.coverage.doubts)), ExitCode.ENVIRONMENT)
+            if entry_id is not None and not printer.printed_count:
+                fail(f"there is no entry {entry_id} in {location}", ExitCode.NOT_FOUND)
+    finally:
+        for note in sorted(search.coverage.notes):
+            print_note(note)
+    if printer.printed_count:
+        return
+    if options.is_period and not search.has_entries_in_period:
+        print_empty_period(options.since, options.until)
+        return
+    if query.topic != MATCH_ALL_FILTER:
+        print_note("no matches: --topic needs the same letter case, and a final * for a prefix")
+    print_no_match_hints(options.filters)
+
+
+def _to_query(entry_id: str | None, options: ReadOptions, *, has_details: bool) -> BackupQuery:
+    filters, where = options.filters, to_field_conditions(options.filters["where"])
+    first_id, log_id_prefix = parse_cursor(entry_id or options.first or 1)
+    return BackupQuery(
+        bounds=Bounds(
+            range(first_id, (first_id if entry_id else NUMBER_MAX) + 1),
+            _to_ms("--since", options.since) if options.since else 0,
+            _to_ms("--until", options.until) if options.until else TIME_MS_MAX,
+        ),
+        search_filter=SearchFilter(
+            filters["by"], filters["contains"], filters["ignore_case"], where
+        ),
+        topic=filters["topic"] or MATCH_ALL_FILTER,
+        last=options.last,
+        log_id_prefix=log_id_prefix,
+        has_details=has_details,
+    )
+
+
+def _to_ms(option: str, text: str) -> int:
+    """Round up to a millisecond, as a node does."""
+    before_epoch = datetime.fromtimestamp(0, UTC) - parse_time_option(option, text)
+    return min(max(0, -(before_epoch // timedelta(milliseconds=1))), TIME_MS_MAX)
+
+
+@contextmanager
+def _translate_read_errors(location: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise StorageError(
+            f"{error.filename or location} cannot be read: {error.strerror}"
+        ) from error
+
+
+def _pages(
+    search: BackupSearch, location: str, options: ReadOptions, printer: EntryPrinter
+) -> Iterator[list[Entry]]:
+    """Translate the errors of the search, but not those of writing its pages."""
+    command = f"{program_name()} get --backup {shlex.quote(location)}"
+    try:
+        with _translate_read_errors(location):
+            yield from search.pages()
+    except BackupGapError as gap:
+        advice = _advice_after_gap(gap, command + printer.output_options, options, printer)
+        fail(f"{location}: {gap}. The output is incomplete. {advice}", ExitCode.VERIFICATION_FAILED)
+    except ReplogError as error:
+        if not printer.printed_count:
+            raise
+        resume = f"{command} {printer.resume_options}{options.resume_options}"
+        fail(
+            f"{error}. The output is incomplete. To continue, run:\n  {resume}",
+            ExitCode.ENVIRONMENT,
+        )
+
+
+def _advice_after_gap(
+    gap: BackupGapError, command: str, options: ReadOptions, printer: EntryPrinter
+) -> str:
+    if options.last is None and gap.next_id is not None:
+        command += f" --from {gap.next_id}{options.resume_options}"
+        return f"To continue after the damage, run:\n  {command}"
+    if options.last is None or (time := gap.previous_time) is None:
+        return "There are no further intact entries to search"
+    # The damage may begin in the millisecond of the last intact entry, so --until must exclude it.
+    command += format_filters(options.filters)
+    return (
+        "These commands print the last millisecond before the damage, and the earlier matches:\n"
+        f"  {command} --since {time}\n"
+        f"  {command} --until {time} --last {options.last - printer.printed_count}"
+    )
