@@ -5,7 +5,6 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
 
 from replog.backup.range_reader import TIME_MS_MAX, BackupGapError, Bounds
 from replog.backup.search import BackupQuery, BackupSearch
@@ -14,7 +13,6 @@ from replog.cli.backup_location import is_bucket, open_view, parse_location
 from replog.cli.entry_printer import EntryPrinter
 from replog.cli.filters import to_field_conditions
 from replog.cli.output import ExitCode, fail, print_note, program_name
-from replog.cli.positions import parse_time_option
 from replog.cli.selection import (
     ReadOptions,
     format_filters,
@@ -25,6 +23,7 @@ from replog.client.results import Entry, EntryPage, parse_cursor
 from replog.core.errors import ReplogError, StorageError
 from replog.storage.files import DataFiles
 from replog.storage.format.lines import NUMBER_MAX
+from replog.storage.reading.instants import parse_time_ms
 from replog.storage.reading.search import SearchFilter
 from replog.storage.reading.topic_index import MATCH_ALL_FILTER
 
@@ -88,9 +87,10 @@ def _to_query(entry_id: str | None, options: ReadOptions, *, has_details: bool) 
 
 
 def _to_ms(option: str, text: str) -> int:
-    """Round up to a millisecond, as a node does."""
-    before_epoch = datetime.fromtimestamp(0, UTC) - parse_time_option(option, text)
-    return min(max(0, -(before_epoch // timedelta(milliseconds=1))), TIME_MS_MAX)
+    if (time_ms := parse_time_ms(text)) is None:
+        expected = "a date, or a time such as 2026-11-22T08:00:00Z"
+        fail(f'{option}: got "{text}", expected {expected}', ExitCode.USAGE)
+    return min(max(0, time_ms), TIME_MS_MAX)
 
 
 @contextmanager

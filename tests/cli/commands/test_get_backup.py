@@ -152,12 +152,19 @@ def test_random_selections_print_the_same_as_a_node(bucket, tmp_path, monkeypatc
     monkeypatch.setattr("replog.backup.search.KEPT_BYTES_MAX", 1000)
     bucket.objects |= HISTORY.objects
     rng, directory = Random(count), HISTORY.write(tmp_path / "backup")
-    selections = [random_range(rng) + random_filters_and_format(rng) for _ in range(count)]
+    selections = [
+        [17],
+        [61],
+        ["--from", "now"],
+        ["--from", "5-00000000"],
+        ["--since", "2025-W11-5"],
+    ]
+    selections += [random_range(rng) + random_filters_and_format(rng) for _ in range(count)]
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         assert invoke("restore", "--from", directory, cluster.master.data).exit_code == 0
         url = cluster.start_all().urls[0]
         wait_until(lambda: invoke("topics", "--url", url).exit_code == 0, "the topics are indexed")
-        for options in [[17], [61], ["--from", "now"], ["--from", "5-00000000"], *selections]:
+        for options in selections:
             expected = invoke("get", *options, "--url", url)
             found = get(*options, backup=rng.choice([URL, directory, cluster.master.data]))
             assert (found.exit_code, found.stdout) == (expected.exit_code, expected.stdout), options
