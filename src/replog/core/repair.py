@@ -55,6 +55,8 @@ class LogRepair:
     is_storing_repair: bool = False
     is_fetch_unbounded: bool = False
     last_error: str = ""
+    _storage_error: str = ""
+    """Why a range was fetched but not stored in this round. It outranks a node that lacks it."""
     _target_range: Damage | None = None
     _is_restoring_log_start: bool = False
     _fetch_cursor: Head | None = None
@@ -65,6 +67,11 @@ class LogRepair:
     @property
     def damaged_from(self) -> EntryId | None:
         return self.damage[0].first_id if self.damage else None
+
+    @property
+    def is_tail_next(self) -> bool:
+        """Whether the first damaged range is the tail, which is truncated instead of fetched."""
+        return bool(self.damage) and self.damage[0].last_id is None
 
     @property
     def missing_through_id(self) -> EntryId:
@@ -122,7 +129,9 @@ class LogRepair:
             return
         if self.is_fetching or not links or now < self._retry_at:
             return
-        self._untried_links = [link for link in self._untried_links if link in links] or list(links)
+        self._untried_links = [link for link in self._untried_links if link in links]
+        if not self._untried_links:
+            self._untried_links, self._storage_error = list(links), ""
         self.fetch_link = self._untried_links.pop(0)
         self._target_range, self._is_restoring_log_start = target, not self.damage
         self._fetch_cursor = None if self._is_restoring_log_start else target.before
@@ -167,7 +176,8 @@ class LogRepair:
             self.is_fetch_unbounded = not self._has_received_batches
             self._fetch(link, target, out)
         else:
-            self._back_off(now, "no connected node can supply the damaged range; retrying", out)
+            reason = "no connected node can supply the damaged range; retrying"
+            self._back_off(now, self._storage_error or reason, out)
         return True
 
     def _can_fetch_unbounded(self, end: FetchEnd) -> bool:
@@ -198,12 +208,18 @@ class LogRepair:
     # --- the disk -----------------------------------------------------------------------
 
     def handle_repair_stored(self, now: Tick) -> None:
-        self.is_storing_repair, self.last_error = False, ""
+        self.is_storing_repair, self.last_error, self._storage_error = False, "", ""
         if self._is_restoring_log_start:
             self._retry_at = Tick(now + REPAIR_FETCH_PAUSE)
 
     def handle_repair_failed(self, now: Tick, reason: str, out: list[Effect]) -> None:
-        self._back_off(now, f"repair failed: {reason}; retrying", out)
+        self._storage_error = f"repair failed: {reason}; retrying"
+        self._back_off(now, self._storage_error, out)
+
+    def handle_write_delayed(self, reason: str) -> None:
+        """Record a disk error that keeps a damaged tail from being truncated."""
+        if self.is_tail_next:
+            self.last_error = reason
 
 
 def describe_damage(damage: Damage) -> str:
