@@ -131,6 +131,10 @@ def test_consumer_whose_odd_filter_matches_is_silent(consume):
     assert (result.stderr, ids) == ("", ["3"])
 
 
+def test_tail_points_out_a_possible_mistake_before_it_waits(run):
+    assert "type^=s3:" in run("tail --from start --limit 1 --where type=s3:*").stderr
+
+
 def test_repeated_topic_gets_a_note(consume):
     result, ids = consume("--topic=other --topic orders --where type=paid --where tags=paid")
     assert (result.stderr, ids) == (

@@ -8,6 +8,8 @@ provisioning      the parts of `replog init`, `replog join` and `replog template
 output            common options, tables and exit codes
 positions         parses times, and positions in the log
 filters           the option `--where`, and the checks of search options
+filter_mistakes   recognises the conditions that probably do not say what was meant
+consumer_check    tries a consumer's filters before it starts
 selection         the options that select entries, and the notes on an empty or trimmed selection
 entry_printer     prints entries in each output format
 entry_csv         the CSV of `replog get`
