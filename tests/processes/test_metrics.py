@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import urllib.request
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from replog import Client, ProblemError
 from tests.support.cluster import ProcessCluster, call
+from tests.support.launching import ROOT
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
 
@@ -61,6 +63,18 @@ def test_metrics_reflect_appends_refusals_and_replication(cluster: ProcessCluste
     assert of_secondary["is_master", ()] == 0
     assert of_secondary["has_master", ()] == 1
     assert of_secondary["last_id", ()] == 10
+
+
+@pytest.mark.parametrize("file", ["alerts.yaml", "dashboard.json"])
+def test_nodes_export_every_metric_that_the_monitoring_files_use(
+    cluster: ProcessCluster, file: str
+) -> None:
+    name = re.compile(r"\breplog_(?!backup_|notary_|outbox_)\w+")  # Commands export those.
+    used = set(name.findall((ROOT / "src/replog/deploy" / file).read_text()))
+    exported = "".join(call("GET", f"{url}/metrics").text for url in cluster.urls)
+    assert used
+    only_with_tls = {"replog_certificate_expiry_timestamp_seconds"}
+    assert used - set(name.findall(exported)) <= only_with_tls
 
 
 @needs("promtool")

@@ -27,25 +27,32 @@ PROGRAMS = {
 """The file name and the command of each program on the page, by language."""
 
 
-def save(directory: Path) -> None:
+def save(directory: Path, languages: list[str]) -> None:
     """Save each program of the page in a separate directory, with the cluster's CA."""
-    for language, (name, _) in PROGRAMS.items():
+    for language in languages:
+        name, _ = PROGRAMS[language]
         [code] = re.findall(rf"^```{language}\n(.*?)^```$", TEXT, re.DOTALL | re.MULTILINE)
         (directory / language).mkdir()
         (directory / language / name).write_text(code)
         shutil.copy(directory / "replog-ca.pem", directory / language)
-    # gccgo replaces `go run` because its package is a quarter of the size.
-    subprocess.run(["gccgo", "-o", "orders", "orders.go"], cwd=directory / "go", check=True)
+    if "go" in languages:  # gccgo replaces `go run` because its package is a quarter of the size.
+        subprocess.run(["gccgo", "-o", "orders", "orders.go"], cwd=directory / "go", check=True)
 
 
 @contextmanager
 def running(
-    directory: Path, run: str, login: dict[str, str], *, trusts_ca: bool = True
+    directory: Path,
+    languages: list[str],
+    run: str,
+    login: dict[str, str],
+    *,
+    trusts_ca: bool = True,
 ) -> Iterator[dict[str, Path]]:
-    """Run all programs until the block ends, and yield their output files by language."""
-    outputs = {language: directory / language / run for language in PROGRAMS}
+    """Run the programs until the block ends, and yield their output files by language."""
+    outputs = {language: directory / language / run for language in languages}
     with ExitStack() as programs:
-        for language, (name, command) in PROGRAMS.items():
+        for language in languages:
+            name, command = PROGRAMS[language]
             trust = re.findall(rf"^    (\w+)=(\S+) .* {name}$", TEXT, re.MULTILINE)
             output = outputs[language]
             process = subprocess.Popen(
@@ -73,7 +80,7 @@ def wait_for_error(text: str, outputs: dict[str, Path]) -> None:
 
 
 def wait_for_cursors(directory: Path, next_id: int, outputs: dict[str, Path]) -> None:
-    cursor_files = [directory / language / "cursor" for language in PROGRAMS]
+    cursor_files = [directory / language / "cursor" for language in outputs]
     wait_until(
         lambda: all(
             one.exists() and one.read_text().startswith(f"{next_id}-") for one in cursor_files
@@ -83,27 +90,35 @@ def wait_for_cursors(directory: Path, next_id: int, outputs: dict[str, Path]) ->
     )
 
 
-@pytest.mark.slow
-@needs("node", "gccgo", "java")
-def test_each_program_appends_once_survives_a_failover_and_resumes(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "languages",
+    [
+        pytest.param(["js"], marks=needs("node")),
+        pytest.param(["go", "java"], marks=[needs("gccgo", "java"), pytest.mark.slow]),
+    ],
+    ids="-".join,
+)
+def test_each_program_appends_once_survives_a_failover_and_resumes(
+    tmp_path: Path, languages: list[str]
+) -> None:
     with JoinedCluster(tmp_path) as cluster, cluster.client() as client:
         login = cluster.create_token("orders", "append,read")
-        save(tmp_path)
-        with running(tmp_path, "untrusted", login, trusts_ca=False) as outputs:
+        save(tmp_path, languages)
+        with running(tmp_path, languages, "untrusted", login, trusts_ca=False) as outputs:
             wait_for_error("certificat", outputs)
-        with running(tmp_path, "first", login) as outputs:
+        with running(tmp_path, languages, "first", login) as outputs:
             wait_for_cursors(tmp_path, 2, outputs)
             cluster.current_master().end(signal.SIGKILL)
             client.append("order 17 shipped")
             wait_for_cursors(tmp_path, 3, outputs)
-        with running(tmp_path, "second", login) as later_outputs:
+        with running(tmp_path, languages, "second", login) as later_outputs:
             client.append("order 18 paid")
             wait_for_cursors(tmp_path, 4, later_outputs)
             cluster.run("tokens", "revoke", "orders")
             wait_for_error(": 401 ", later_outputs)
         stored = [entry.message for entry in client.read()]
         assert stored == ["order 17 paid", "order 17 shipped", "order 18 paid"]
-        for language in PROGRAMS:
+        for language in languages:
             first, second = (
                 run[language].read_text().splitlines() for run in (outputs, later_outputs)
             )

@@ -1,0 +1,50 @@
+"""The services of compose.yaml, run as plain processes. `tests/docker` runs them in containers."""
+
+import json
+import re
+import subprocess
+import sys
+
+import yaml
+
+from replog import Client
+from tests.support.cluster import ProcessCluster, clean_environment
+from tests.support.launching import ROOT, launch
+
+SERVICES = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]
+HEALTH_CHECK, ENTRY_POINT, COMMAND = map(
+    json.loads, re.findall(r"(?:CMD|ENTRYPOINT) (\[.*)", (ROOT / "Dockerfile").read_text())
+)
+
+
+def with_defaults(text):
+    return re.sub(r"\$\{\w+:-(.*?)\}", r"\1", text)
+
+
+def environment_of(name, cluster):
+    """Return a service's variables, with each service's address replaced by one of `cluster`."""
+    text = with_defaults(json.dumps(SERVICES[name]["environment"]))
+    for other, service in SERVICES.items():
+        _, published, port = with_defaults(service["ports"][0]).split(":")
+        assert port == service["environment"]["REPLOG_PORT"]
+        text = re.sub(rf"http://({other}:{port}|localhost:{published})\b", cluster.url(other), text)
+    assert set(re.findall(r'http://[^",]+', text)) <= set(cluster.urls)
+    node = cluster.node[name]
+    own = {"REPLOG_PORT": str(node.port), "REPLOG_DEFAULT_DATA_DIR": str(node.data)}
+    return clean_environment(json.loads(text) | own)
+
+
+def test_services_pass_their_health_check_and_survive_the_loss_of_the_master(tmp_path):
+    assert ENTRY_POINT == ["replog"]
+    with ProcessCluster(tmp_path) as cluster:
+        for name, node in cluster.node.items():
+            node.process = launch(COMMAND, environment_of(name, cluster), node.log_path)
+        cluster.wait_voting()
+        master = cluster.current_master()
+        check, environment = [sys.executable, *HEALTH_CHECK[1:]], environment_of(master, cluster)
+        with Client(cluster.urls) as client:
+            client.append("before")
+            assert subprocess.call(check, env=environment) == 0
+            cluster.kill(master)
+            assert subprocess.call(check, env=environment) == 1
+            assert client.append("after").id == 2
