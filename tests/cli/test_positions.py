@@ -9,7 +9,6 @@ from tests.support.cluster import ProcessCluster
 from tests.support.old_log import OldLog
 
 
-@pytest.mark.slow
 def test_get_tail_and_consumers_start_at_the_same_entry(tmp_path):
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         cluster.start_all()

@@ -19,8 +19,6 @@ from tests.support.cluster import MASTER, ProcessCluster, call
 from tests.support.previous_release import extract_previous_release
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 
 @dataclass(frozen=True)
 class ErasedLog:
@@ -97,6 +95,7 @@ def test_notary_lists_all_erased_ids_and_stops_until_they_are_accepted(log, nota
     assert sign(notary, log.url).exit_code == 0
 
 
+@pytest.mark.slow
 def test_lost_tiles_or_a_new_notary_do_not_replace_the_consent(log, notary, tmp_path):
     shutil.rmtree(notary / "tile")
     (notary / "erased").write_bytes(b"\xff")
@@ -104,16 +103,19 @@ def test_lost_tiles_or_a_new_notary_do_not_replace_the_consent(log, notary, tmp_
     assert [sign(path, log.url).exit_code for path in (notary, tmp_path / "new")] == [7, 7]
 
 
+@pytest.mark.slow
 def test_accept_erased_needs_once(log, notary):
     assert invoke("notary", notary, "--url", log.url, "--accept-erased").exit_code == 2
 
 
+@pytest.mark.slow
 def test_erased_entry_cannot_be_proved(log, notary):
     result = invoke("prove", 3, "--notary", notary, "--url", log.url)
 
     assert (result.exit_code, result.stderr) == (1, "replog: entry 3 was erased\n")
 
 
+@pytest.mark.slow
 def test_erased_leaf_matches_the_openapi_schema(log):
     leaf, schemas = call("GET", f"{log.url}/logs/3?with=leaf").json(), api_schemas()
 
@@ -124,6 +126,7 @@ def test_erased_leaf_matches_the_openapi_schema(log):
         assert not schema_violations(entry, schemas["Entry"], schemas)
 
 
+@pytest.mark.slow
 def test_search_finds_the_placeholder_and_not_the_text(log):
     def found(text):
         return [entry["id"] for entry in call("GET", f"{log.url}/logs?contains={text}").json()]
@@ -131,6 +134,7 @@ def test_search_finds_the_placeholder_and_not_the_text(log):
     assert (found("text"), found("erased")) == ([1, 2, 5, 7, 8], [3, 4, 6])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("entry_id", "ids", "erased"),
     [(5, [2, 5, 7], "entries 3 to 4, 6 were"), (2, [1, 2, 5], "entries 3 to 4 were")],
@@ -149,12 +153,14 @@ def test_export_extends_to_intact_entries_and_names_the_erased_ones(
     assert invoke("verify", path, "--key", log.key).exit_code == 0
 
 
+@pytest.mark.slow
 def test_export_of_an_erased_topic_fails_and_names_the_entries(log, tmp_path):
     result = export(log, tmp_path / "export", "--topic", "user")
 
     assert (result.exit_code, "entries 4, 6 were erased" in result.stderr) == (1, True)
 
 
+@pytest.mark.slow
 def test_verifier_of_the_first_release_accepts_exports_from_before_and_after(log, tmp_path):
     verifier = runpy.run_path(extract_previous_release("1.0.0") / "replog/notary/verify.py")
     assert export(log, tmp_path / "later").exit_code == 0
@@ -164,6 +170,7 @@ def test_verifier_of_the_first_release_accepts_exports_from_before_and_after(log
         assert (code, f"1 to 8, of which {hidden} appear" in report) == (0, True), report
 
 
+@pytest.mark.slow
 def test_consent_covers_neither_a_later_erasure_nor_a_changed_entry(tmp_path):
     with ProcessCluster(tmp_path, secondaries=0).start_all() as cluster:
         url, notary = cluster.urls[0], tmp_path / "notary"
@@ -189,6 +196,7 @@ def test_consent_covers_neither_a_later_erasure_nor_a_changed_entry(tmp_path):
         assert invoke("export", tmp_path / "all", "--notary", notary, "--url", url).exit_code == 7
 
 
+@pytest.mark.slow
 def test_notary_refuses_an_erased_entry_with_the_hash_that_matches_any_entry(tmp_path, monkeypatch):
     with ProcessCluster(tmp_path, secondaries=0).start_all() as cluster:
         url = cluster.urls[0]
@@ -202,6 +210,7 @@ def test_notary_refuses_an_erased_entry_with_the_hash_that_matches_any_entry(tmp
     assert (result.exit_code, "entry 1 has a forged hash" in result.stderr) == (7, True)
 
 
+@pytest.mark.slow
 def test_notary_and_export_show_their_progress(log, tmp_path, monkeypatch):
     shown = []
     monkeypatch.setattr("replog.cli.output.ProgressLine.show", lambda _, text: shown.append(text()))

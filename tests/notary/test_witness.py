@@ -151,7 +151,6 @@ def test_stale_size_is_retried_and_a_refusal_is_not_tampering(url, tmp_path, res
     assert "signed up to entry" in result.output
 
 
-@pytest.mark.slow
 def test_proof_uses_the_earliest_cosigned_checkpoint_and_verify_can_require_it(url, tmp_path):
     witness, directory, proof, ids = Witness(), tmp_path / "notary", tmp_path / "proof", []
     with serve_witness(witness) as at, Client(url) as client:

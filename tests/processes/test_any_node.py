@@ -52,7 +52,6 @@ class Appender(threading.Thread):
         assert self.failure is None, self.failure
 
 
-@pytest.mark.slow
 def test_appends_through_any_single_url_survive_failover_and_are_stored_once(
     tmp_path: Path,
 ) -> None:
@@ -146,7 +145,6 @@ def test_appends_in_progress_during_a_transfer_get_their_results(tmp_path: Path,
         )
 
 
-@pytest.mark.slow
 @needs("openssl")
 def test_requests_are_forwarded_over_tls_across_a_transfer(tmp_path: Path) -> None:
     authority = Authority(tmp_path)

@@ -11,6 +11,7 @@ from replog import Client, Entry
 from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, responds, wait_live
 from tests.support.load import Load
+from tests.support.variants import slow_except
 from tests.support.waiting import wait_until
 
 
@@ -26,8 +27,7 @@ def entries(cluster: ProcessCluster, node: str) -> list[Entry]:
         return list(client.read())
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("failover", [False, True], ids=["fixed", "elected"])
+@pytest.mark.parametrize("failover", slow_except([False, True], True), ids=["fixed", "elected"])
 def test_backup_restores_to_an_entry_after_all_nodes_are_lost(
     tmp_path: Path, failover: bool
 ) -> None:

@@ -17,7 +17,7 @@ from tests.support.terminal import Terminal
 from tests.support.variants import BOTH_MODES
 from tests.support.waiting import DEADLINE_S, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("seaweedfs"), needs_seaweedfs]
+pytestmark = [pytest.mark.xdist_group("seaweedfs"), needs_seaweedfs]
 
 
 @pytest.fixture(scope="module")
@@ -64,6 +64,7 @@ def test_continuous_backup_survives_the_loss_of_its_node(s3, tmp_path, failover)
     assert (restored.exit_code, restored.stdout) == (0, f"{last_id}\n"), restored.output
 
 
+@pytest.mark.slow
 def test_read_only_search_is_complete_while_the_backup_follows_a_failover(s3, tmp_path):
     location, output = "s3://logs/searched", tmp_path / "backup.log"
     reader = s3 | {"AWS_ACCESS_KEY_ID": READ_ONLY_ACCESS_KEY}
@@ -95,6 +96,7 @@ def test_read_only_search_is_complete_while_the_backup_follows_a_failover(s3, tm
             assert backup.wait(DEADLINE_S) == 0, output.read_text()
 
 
+@pytest.mark.slow
 def test_backup_and_restore_show_progress_on_a_terminal(s3, tmp_path):
     program = "import replog.cli.output as o, replog.__main__ as m"
     program += "; o.PROGRESS_INTERVAL_S = 0; m.main()"
@@ -115,6 +117,7 @@ def test_backup_and_restore_show_progress_on_a_terminal(s3, tmp_path):
     assert "searched 0 of 0 MB" in shown("get --backup s3://logs/progress")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("location", "changes", "cause"),
     [

@@ -3,8 +3,6 @@
 import re
 import shlex
 
-import pytest
-
 from tests.cli.runner import invoke
 from tests.project.source import ROOT
 from tests.support.cluster import ProcessCluster
@@ -16,7 +14,6 @@ TIMINGS = re.compile(r"(?:[ \t]+(?:LATENCY|[\d.]+ m?s|-))+$", re.MULTILINE)
 """The last cells of a row of `replog status`, whose number and values vary."""
 
 
-@pytest.mark.slow
 def test_examples_print_the_documented_output(tmp_path):
     examples = EXAMPLE.findall((ROOT / "docs/reference/cli.md").read_text())
     assert examples

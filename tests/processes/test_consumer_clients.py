@@ -158,7 +158,6 @@ def test_after_refuses_a_value_that_is_neither_a_checkpoint_nor_an_id(client, va
         client.consume("refused", print, after=lambda: value, until_now=True)
 
 
-@pytest.mark.slow
 def test_failed_entries_are_retried_and_dismissed_while_the_consumer_runs(client, name, caplog):
     # pytest-xdist crashes when it sends a captured log that contains a lone surrogate.
     caplog.set_level("CRITICAL", "replog.consume")
@@ -284,7 +283,6 @@ def test_forked_child_that_exits_leaves_the_lease_alone(cluster, name):
     assert run(cluster, "-c", FORKING_CONSUMER, cluster.urls[0], name).stdout == "[True]\n" * 3
 
 
-@pytest.mark.slow
 def test_sigterm_lets_the_command_finish_then_commits_and_releases(cluster, client, name):
     script = 'kill $PPID; echo "$(cat) $REPLOG_BY"'
     done = run(cluster, "-m", "replog", "consume", name, "--topic", name, "--", "sh", "-c", script)

@@ -53,7 +53,6 @@ def assert_not_trusted(url: str, ca: Path | None) -> None:
         client.append("x")
 
 
-@pytest.mark.slow
 def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
     authority: Authority, tmp_path: Path
 ) -> None:

@@ -39,7 +39,6 @@ def indexed_segments(cluster, node):
     return sorted(int(path.name[:20]) for path in files)
 
 
-@pytest.mark.slow
 def test_only_a_searched_node_builds_the_index_and_the_setting_deletes_it(tmp_path):
     with ProcessCluster(tmp_path, secondaries=1) as cluster:
         LOG.write(*(node.data for node in cluster.node.values()))

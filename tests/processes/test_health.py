@@ -7,8 +7,6 @@ import re
 from pathlib import Path
 from unittest.mock import ANY
 
-import pytest
-
 from replog import __version__
 from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, call, wait_live
@@ -30,7 +28,6 @@ def health(cluster: ProcessCluster, node: str = MASTER) -> dict:
     return call("GET", f"{cluster.url(node)}/health").json()
 
 
-@pytest.mark.slow
 def test_health_fields_are_accurate_for_both_roles_lag_and_lost_quorum(tmp_path: Path) -> None:
     """S1 is running and S2 never started."""
     with ProcessCluster(tmp_path, master_options=["--quorum", "majority"]) as cluster:

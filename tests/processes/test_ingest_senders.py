@@ -27,8 +27,6 @@ from tests.support.joined_cluster import JoinedCluster
 from tests.support.tools import needs
 from tests.support.waiting import DEADLINE_S, wait_until
 
-pytestmark = pytest.mark.slow
-
 GUIDE = (ROOT / "docs/guides/ingest.md").read_text()
 ROLES = {"admin": "admin", "shipper": "append", "narrow": "append:own-"}
 TOKENS = {name: f"test-token-of-{name}-0123456789" for name in ROLES}
@@ -143,6 +141,7 @@ def running_syslog_ng(directory, urls, log_path=None):
     )
 
 
+@pytest.mark.slow
 @needs("syslog-ng")
 def test_syslog_ng_ships_every_line_of_a_burst_with_its_time(urls, tmp_path):
     lines = [f'line "{number}"' for number in range(200)]
@@ -155,6 +154,7 @@ def test_syslog_ng_ships_every_line_of_a_burst_with_its_time(urls, tmp_path):
     assert "not UTF-8" in str(malformed)
 
 
+@pytest.mark.slow
 @needs("syslog-ng")
 def test_syslog_ng_ships_only_the_access_log_to_a_second_cluster(tmp_path):
     guide = (ROOT / "docs/guides/audit-log.md").read_text()
@@ -181,6 +181,7 @@ def test_syslog_ng_ships_only_the_access_log_to_a_second_cluster(tmp_path):
     assert [(one["by"], one["action"]) for one in records] == [("ann", "read_log"), ("ann", "trim")]
 
 
+@pytest.mark.slow
 @needs("syslog-ng")
 def test_syslog_ng_moves_on_from_a_node_that_hangs(tmp_path):
     (tmp_path / "input").write_text(f"{SYSLOG_HEADER}after\n")
@@ -210,6 +211,7 @@ def running_alertmanager(directory, urls, alerts):
         yield output
 
 
+@pytest.mark.slow
 @needs("prometheus-alertmanager")
 def test_alertmanager_burst_is_split_into_alerts(urls, tmp_path):
     names = [f'{number:03} "\n\x1b' for number in range(200)]
@@ -218,6 +220,7 @@ def test_alertmanager_burst_is_split_into_alerts(urls, tmp_path):
     assert sorted(alert["labels"]["alertname"] for alert in stored) == names
 
 
+@pytest.mark.slow
 @needs("prometheus-alertmanager")
 def test_senders_with_one_url_lose_nothing_while_their_node_hangs(tmp_path):
     hang_s = 12  # Longer than the default timeout of an OTLP exporter.
@@ -241,6 +244,7 @@ def test_senders_with_one_url_lose_nothing_while_their_node_hangs(tmp_path):
         assert "Failed to export" not in output()
 
 
+@pytest.mark.slow
 def test_records_survive_a_master_with_lower_limits_than_the_forwarding_node():
     limits = ["--message-bytes-max", "1000", "--batch-entries-max", "3"]
     records = ["a", "x" * 2000, *"bcdefgh", "y" * 500_000, "i"]
@@ -265,6 +269,7 @@ def test_json_lines_with_basic_authentication_are_stored(urls):
     assert wait_for_records(urls, "containers", 2) == records
 
 
+@pytest.mark.slow
 def test_limited_token_ingests_only_into_its_topics(urls):
     request(f"{urls[0]}/ingest/own-1", b"{}", "narrow")
     with pytest.raises(HTTPError) as refused:
@@ -283,11 +288,13 @@ def test_redelivered_cloud_event_is_stored_once_even_with_a_new_trace(urls):
     assert len(responses) == len(wait_for_records(urls, "events", 1)) == 1
 
 
+@pytest.mark.slow
 def test_truncated_record_is_counted_in_the_metrics(urls):
     request(f"{urls[0]}/ingest/large", b'"%b"' % (b"x" * 1_100_000))
     assert b"\nreplog_truncated_records_total 1.0\n" in request(f"{urls[0]}/metrics")
 
 
+@pytest.mark.slow
 def test_client_that_waits_for_a_basic_challenge_can_log_in(urls):
     passwords = urllib.request.HTTPPasswordMgrWithDefaultRealm()
     passwords.add_password(None, urls[0], "x", TOKENS["shipper"])
@@ -298,6 +305,7 @@ def test_client_that_waits_for_a_basic_challenge_can_log_in(urls):
     assert wait_for_records(urls, "basic", 1) == [{}]
 
 
+@pytest.mark.slow
 def test_otlp_exporter_with_an_unknown_token_gets_a_status_and_a_browser_no_basic_challenge(urls):
     headers = {
         "Content-Type": "application/x-protobuf",
@@ -314,6 +322,7 @@ def test_otlp_exporter_with_an_unknown_token_gets_a_status_and_a_browser_no_basi
     assert b"\nreplog_refused_ingest_requests_total 1.0\n" in request(f"{urls[1]}/metrics")
 
 
+@pytest.mark.slow
 def test_redelivered_webhook_is_stored_once_even_with_a_new_request_id(urls):
     headers = {"X_Gitlab_Event": "Push Hook", "Idempotency_Key": "1"}
     for url, uuid in zip(urls, "abc", strict=True):

@@ -21,7 +21,6 @@ def get(url, path, **headers):
         return response.status, json.load(response)
 
 
-@pytest.mark.slow
 def test_a_new_cluster_survives_the_immediate_loss_of_its_master(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(
         "import socket\nvars(socket).pop('TCP_NOTSENT_LOWAT', None)\n"  # as in conda-forge's Python

@@ -7,13 +7,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, replog, wait_live
 
 
-@pytest.mark.slow
 def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path) as cluster:
         cluster.start_all()

@@ -9,8 +9,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from replog import Client
 from tests.support.cluster import ProcessCluster, call, clean_environment
 from tests.support.patched import patch
@@ -33,7 +31,6 @@ def trim_at_a_terminal(*arguments: str, answer: str) -> tuple[int, str]:
     return process.returncode, stderr
 
 
-@pytest.mark.slow
 def test_manual_trim_previews_ends_affected_streams_and_expires_keys(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, secondaries=0) as cluster, socket.socket() as reader:
         patch(cluster.master, "small_segments")

@@ -12,6 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from replog import Client, ProblemError
 from tests.support.cluster import ProcessCluster, call
+from tests.support.joined_cluster import JoinedCluster
 from tests.support.launching import ROOT
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
@@ -65,16 +66,14 @@ def test_metrics_reflect_appends_refusals_and_replication(cluster: ProcessCluste
     assert of_secondary["last_id", ()] == 10
 
 
-@pytest.mark.parametrize("file", ["alerts.yaml", "dashboard.json"])
-def test_nodes_export_every_metric_that_the_monitoring_files_use(
-    cluster: ProcessCluster, file: str
-) -> None:
+def test_deployed_node_exports_every_metric_of_the_alerts_and_the_dashboard(tmp_path) -> None:
     name = re.compile(r"\breplog_(?!backup_|notary_|outbox_)\w+")  # Commands export those.
-    used = set(name.findall((ROOT / "src/replog/deploy" / file).read_text()))
-    exported = "".join(call("GET", f"{url}/metrics").text for url in cluster.urls)
-    assert used
-    only_with_tls = {"replog_certificate_expiry_timestamp_seconds"}
-    assert used - set(name.findall(exported)) <= only_with_tls
+    with JoinedCluster(tmp_path) as cluster:
+        exported = "".join(cluster.request(node, "GET", "/metrics").text for node in cluster.nodes)
+    for file in ("alerts.yaml", "dashboard.json"):
+        used = set(name.findall((ROOT / "src/replog/deploy" / file).read_text()))
+        assert used
+        assert used - set(name.findall(exported)) == set(), file
 
 
 @needs("promtool")

@@ -16,9 +16,8 @@ from tests.client.manual import snippets_of
 from tests.project.source import ROOT
 from tests.support.certificates import Authority
 from tests.support.cluster import ProcessCluster, call, clean_environment, responds
+from tests.support.variants import slow_except
 from tests.support.waiting import DEADLINE_S, wait_until
-
-pytestmark = pytest.mark.slow
 
 GUIDE = (ROOT / "docs/guides/python-services.md").read_text()
 PAGES = list(range(20))
@@ -98,7 +97,7 @@ def running(program, cluster, directory, port=0):
                 os.killpg(process.pid, signal.SIGKILL)
 
 
-@pytest.mark.parametrize("program", ["uvicorn", "gunicorn"])
+@pytest.mark.parametrize("program", slow_except(["uvicorn", "gunicorn"], "uvicorn"))
 def test_web_server_stores_every_entry_before_it_stops(cluster, stored_pages, tmp_path, program):
     [port] = free_ports(1)
     with running(program, cluster, tmp_path, port):
@@ -108,11 +107,13 @@ def test_web_server_stores_every_entry_before_it_stops(cluster, stored_pages, tm
     assert stored_pages() == PAGES
 
 
+@pytest.mark.slow
 def test_celery_task_stores_its_entries(cluster, stored_pages, tmp_path):
     with running("celery", cluster, tmp_path):
         wait_until(lambda: stored_pages() == PAGES, "the task has run")
 
 
+@pytest.mark.slow
 def test_pool_stores_every_entry_before_it_ends(cluster, stored_pages, tmp_path):
     with running("python", cluster, tmp_path) as process:
         assert process.wait(DEADLINE_S) == 0

@@ -17,8 +17,6 @@ from tests.cli.runner import invoke
 from tests.support.joined_cluster import JoinedCluster, JoinedNode
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[JoinedCluster]:
@@ -45,6 +43,7 @@ def change_port(node: JoinedNode, port: int) -> None:
     node.port = port
 
 
+@pytest.mark.slow
 def test_master_moves_to_a_new_address_but_a_copy_cannot_join(cluster: JoinedCluster) -> None:
     [url] = [row["url"] for row in members(cluster, "a") if row["master"]]
     [moved] = [node for node in cluster.node.values() if node.url == url]
@@ -74,6 +73,7 @@ def test_master_moves_to_a_new_address_but_a_copy_cannot_join(cluster: JoinedClu
     assert {row["url"] for row in members(cluster, other.name)} == expected
 
 
+@pytest.mark.slow
 def test_empty_node_is_added_although_it_is_first_in_the_url_list(cluster: JoinedCluster) -> None:
     a, b, c = cluster.node.values()
     removal = cluster.run("members", "remove", b.url)
@@ -97,6 +97,7 @@ def test_removal_with_config_is_undone_by_the_printed_command(cluster: JoinedClu
     assert (result.exit_code, result.stdout.count("voter")) == (0, 3), result.output
 
 
+@pytest.mark.slow
 def test_doctor_gives_the_command_that_adds_a_moved_secondary(cluster: JoinedCluster) -> None:
     url = next(row["url"] for row in members(cluster, "a") if not row["master"])
     [moved] = [node for node in cluster.node.values() if node.url == url]
@@ -119,6 +120,7 @@ def test_doctor_gives_the_command_that_adds_a_moved_secondary(cluster: JoinedClu
     cluster.wait_healthy()
 
 
+@pytest.mark.slow
 def test_doctor_names_the_remedy_if_the_majority_needs_a_moved_node(cluster: JoinedCluster) -> None:
     [url] = [row["url"] for row in members(cluster, "a") if row["master"]]
     master, moved, down = sorted(cluster.node.values(), key=lambda node: node.url != url)
@@ -139,6 +141,7 @@ def test_doctor_names_the_remedy_if_the_majority_needs_a_moved_node(cluster: Joi
     append(cluster, master.name, "moved", w="majority")
 
 
+@pytest.mark.slow
 def test_all_nodes_move_at_once(cluster: JoinedCluster) -> None:
     nodes = list(cluster.node.values())
     for node, port in zip(nodes, free_ports(3), strict=True):
@@ -153,6 +156,7 @@ def test_all_nodes_move_at_once(cluster: JoinedCluster) -> None:
     append(cluster, "b", "moved")
 
 
+@pytest.mark.slow
 def test_lost_nodes_rejoin_as_the_take_over_advises(cluster: JoinedCluster) -> None:
     a, b, c = cluster.node.values()
     for node in (a, b, c):
@@ -179,6 +183,7 @@ def test_lost_nodes_rejoin_as_the_take_over_advises(cluster: JoinedCluster) -> N
     assert [entry["message"] for entry in entries] == ["first", "alone", "second"]
 
 
+@pytest.mark.slow
 def test_take_over_is_refused_where_it_would_fail_or_lose_entries(cluster: JoinedCluster) -> None:
     a, b, c = cluster.node.values()
 

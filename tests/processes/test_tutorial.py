@@ -27,6 +27,7 @@ from tests.support.documented_output import matches_documented
 from tests.support.terminal import Terminal
 from tests.support.tools import needs
 from tests.support.up import end, port_for_up, up
+from tests.support.variants import slow_except
 from tests.support.waiting import wait_until
 
 README = (ROOT / "README.md").read_text()
@@ -77,7 +78,7 @@ class Notebook:
         self._terminals: list[Terminal] = []
         command = directory / ".venv" / "bin" / "replog"
         command.parent.mkdir(parents=True)
-        command.write_text(f'#!/bin/sh\nexec {sys.executable} -m replog "$@"\n')
+        command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m replog "$@"\n')
         command.chmod(0o755)
 
     def run(self, cell: Cell) -> str:
@@ -170,7 +171,6 @@ def test_tutorial_cells_print_the_documented_output(tmp_path: Path) -> None:
             )
 
 
-@pytest.mark.slow
 @needs("curl")
 def test_the_readme_examples_print_what_is_shown(tmp_path: Path) -> None:
     append, read = cells(README)
@@ -181,7 +181,6 @@ def test_the_readme_examples_print_what_is_shown(tmp_path: Path) -> None:
         assert_prints_documented_output(terminal, [append, read])
 
 
-@pytest.mark.slow
 @needs("make")
 def test_basic_system_of_the_readme_waits_for_all_nodes_and_logs_it(tmp_path: Path) -> None:
     [command] = re.findall(r"^    (FAILOVER=.* make up.*)$", README, re.MULTILINE)
@@ -203,9 +202,8 @@ def test_basic_system_of_the_readme_waits_for_all_nodes_and_logs_it(tmp_path: Pa
         )
 
 
-@pytest.mark.slow
 @needs("curl")
-@pytest.mark.parametrize("guide", [TOPICS, EVENTS], ids=["topics", "events"])
+@pytest.mark.parametrize("guide", slow_except([TOPICS, EVENTS], TOPICS), ids=["topics", "events"])
 def test_guide_cells_print_the_documented_output(tmp_path: Path, guide: str) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all().wait_voting()
@@ -222,7 +220,7 @@ def test_secure_cluster_on_one_computer_accepts_an_append(tmp_path: Path) -> Non
     first = port_for_up()
     commands = re.sub(r"800([012])", lambda port: str(first + int(port[1])), commands)
     commands = commands.replace("800$n", f"$(({first} + n))")
-    script = f"""replog() {{ {sys.executable} -m replog "$@"; }}\ntrap '{stop}; wait' EXIT\n"""
+    script = f"""replog() {{ "{sys.executable}" -m replog "$@"; }}\ntrap '{stop}; wait' EXIT\n"""
     done = subprocess.run(
         ["sh", "-c", script + commands],
         cwd=tmp_path,
@@ -306,7 +304,7 @@ def test_data_loss_exercise_loses_an_acknowledged_entry(tmp_path: Path) -> None:
     )
     for documented, port in zip(("9001", "9002"), free_ports(2), strict=True):
         code = code.replace(documented, str(port))
-    script = f'replog() {{ exec {sys.executable} -m replog "$@"; }}\n{code}'
+    script = f'replog() {{ exec "{sys.executable}" -m replog "$@"; }}\n{code}'
     done = subprocess.run(
         ["bash", "-c", script],
         cwd=tmp_path,

@@ -5,7 +5,6 @@ import re
 import subprocess
 from pathlib import Path
 
-import pytest
 import yaml
 
 from tests.project.source import ROOT
@@ -14,7 +13,6 @@ from tests.support.tools import needs
 ALERTS = re.findall(r"- alert: (\w+)", (ROOT / "src/replog/deploy/alerts.yaml").read_text())
 
 
-@pytest.mark.slow
 @needs("promtool")
 def test_alert_rules_pass_their_promtool_tests():
     command = ["promtool", "test", "rules", str(Path(__file__).with_name("alerts.yaml"))]

@@ -27,7 +27,6 @@ def restored_offsets(*arguments):
     return {name: each.handled_id for name, each in restored_consumers(*arguments).items()}
 
 
-@pytest.mark.slow
 def test_backup_has_the_offsets_is_private_and_fails_on_a_damaged_node(tmp_path):
     backup = tmp_path / "backup"
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
