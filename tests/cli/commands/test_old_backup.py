@@ -142,3 +142,11 @@ def test_follower_holds_back_retention_until_it_has_replaced_a_lost_segment(
 
         assert backup.run_round() is None
         assert client.consumers()[0].handled_id == verify_directory(URL).head.last_id >= 100
+
+
+def test_search_finds_the_trimmed_entries_and_those_that_the_node_has(bucket, url):
+    search = ["get", "--by", "billing", "-o", "raw"]
+    trimmed = [f"{one.message}\n" for one in LOG if one.id < LOG.first_id and one.by == "billing"]
+    from_node, from_backup = invoke(*search, "--url", url), invoke(*search, "--backup", URL)
+    assert "get --backup" in from_node.stderr
+    assert (from_backup.exit_code, from_backup.stdout) == (0, "".join(trimmed) + from_node.stdout)
