@@ -15,6 +15,7 @@ from replog.node.pending_requests import (
     NodeFailedError,
     PendingRequests,
 )
+from replog.observability import REPEATS_MAX, RepeatFilter
 from tests.support.waiting import DEADLINE_S
 
 
@@ -279,11 +280,8 @@ def test_internal_error_leaves_pending_outcomes_unknown_and_refuses_new_appends(
     _run(scenario)
 
 
-async def test_refusals_for_a_full_disk_are_logged_once_per_interval(caplog, monkeypatch):
+async def test_refusals_for_a_full_disk_are_logged_only_a_few_times_per_interval(caplog):
     clients = Core(answers=False).clients
-    for request in range(3):
+    for request in range(100):
         clients.answer_append(request, Refused(RefusalReason.DISK_FULL, "no space"))
-    assert len(caplog.records) == 1
-    monkeypatch.setattr("replog.node.pending_requests.DISK_FULL_LOG_INTERVAL_S", 0)
-    clients.answer_append(3, Refused(RefusalReason.DISK_FULL, "no space"))
-    assert len(caplog.records) == 2
+    assert sum(map(RepeatFilter().filter, caplog.records)) == REPEATS_MAX

@@ -276,9 +276,10 @@ def test_flood_of_bad_tokens_gives_one_record_and_a_count_for_each_address(fixed
     ]
 
 
-def test_loops_of_refused_requests_give_a_few_lines_and_their_counts(fixed_master):
+def test_retry_loops_of_any_status_give_a_few_lines_and_their_counts(fixed_master):
     loops = [
         ("POST", "/logs", b"{", 400),
+        ("POST", "/logs?expect=7", b'{"message":"x"}', 412),
         ("POST", "/ingest/a?unknown=1", b"{}", 400),
         ("DELETE", "/consumers/absent", b"{}", 404),
     ]
@@ -289,7 +290,7 @@ def test_loops_of_refused_requests_give_a_few_lines_and_their_counts(fixed_maste
 
     lines = plain_records(fixed_master)
     counts = [int(found[1]) for line in lines if (found := re.match(r"\w+ (\d+) more ", line))]
-    assert sorted(counts) == [30, 30, 35]
+    assert sorted(counts) == [30, 30, 30, 35]
     assert len(lines) - len(counts) + sum(counts) == 40 * len(loops)
 
 
