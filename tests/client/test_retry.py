@@ -77,7 +77,7 @@ def test_error_hierarchy_mirrors_the_problem_types():
     assert set(ERROR_CLASS_BY_PROBLEM) <= set(PROBLEMS)
     for name, kind in ERROR_CLASS_BY_PROBLEM.items():
         status = PROBLEMS[name].status
-        parent = RequestError if status < 500 else UnavailableError
+        parent = RequestError if status < 500 and status != 429 else UnavailableError
         assert issubclass(kind, parent) or name == "internal-error"
     named = {
         kind

@@ -12,6 +12,8 @@ from replog.client.transport import Transport
 
 BACKOFF_S_MIN = 0.05
 BACKOFF_S_MAX = 2.0
+RATE_LIMIT_PAUSE_S_MAX = 30.0
+"""A longer wait for a rate limit is split, because the operator may raise the limit meanwhile."""
 MAJORITY_WAIT_S_MIN = 30.0
 """The minimum time for which an append without a `timeout` is retried while the master waits for a
 majority."""
@@ -84,6 +86,18 @@ class RetryBudget:
         """Restart the retry period and the backoff, because a request succeeded."""
         self._failing_since = None
         self._rounds = 0
+
+    def rate_limit_pause_s(self, after_s: float, *, may_retry: bool) -> float | None:
+        """Return the pause for a rate limit, or None if the caller cannot wait for `after_s`.
+
+        The node is healthy and will accept the append, so the wait does not use up `retry_for_s`.
+        """
+        self.reset()
+        limit_s = self._within_s if may_retry else 0.0
+        waited_s = min(self._caller_wait_s(), self._clock() - self._started_at)
+        if limit_s is not None and waited_s + after_s >= limit_s:
+            return None
+        return min(after_s, RATE_LIMIT_PAUSE_S_MAX)
 
     def next_backoff_s(self, *, at_least_s: float = 0.0, is_gone: bool = False) -> float | None:
         """Return the pause after a failed round, or None to give up.

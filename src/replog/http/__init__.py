@@ -11,6 +11,7 @@ access_log      records who changed or read the log, and who was refused
 local_client    a minimal client for nodes on this machine
 availability    refuses reads on a node that has no log yet
 limits          admission limits and deadlines (backpressure)
+limit_warnings  names the tokens that use up a shared limit
 responses       sends responses
 problems        error responses (RFC 9457)
 problem_types   the table of error types

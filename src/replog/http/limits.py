@@ -42,6 +42,7 @@ class Limits:
         batch_bytes_max: The body size of a batch (413).
         followers_max: Concurrent subscribers, counting both streams and long polls (503).
         key_window: How many recent entries have their idempotency keys remembered.
+        append_bytes_per_minute: What each name of a token with a prefix may store (429), or None.
     """
 
     message_bytes_max: int = 1024 * 1024
@@ -51,6 +52,7 @@ class Limits:
     batch_bytes_max: int = 16 * 1024 * 1024
     followers_max: int = 2_000
     key_window: int = KEY_WINDOW_ENTRIES
+    append_bytes_per_minute: int | None = None
 
     @property
     def body_bytes_max(self) -> int:

@@ -5,6 +5,7 @@ request         parses an append: it decodes the body, then validates the result
 decoding        turns a body into fields, with a fast and a strict JSON reader
 validation      checks the fields, and builds an `AppendRequest`
 options         the write concern, timeout, idempotency key, condition and topic
+rate_limit      limits the bytes per minute of each token with a topic prefix
 schemas         describes the body in the OpenAPI document
 forwarding      sends an append to the master, and retries it with an idempotency key
 step_down       asks the next master about an append that was in progress when this one stepped down

@@ -1,8 +1,9 @@
 """`POST /ingest/TOPIC`: store what log shippers and webhook senders send, in their own formats.
 
 Unlike `POST /logs`, this route never reads options from a record. Most senders drop a batch after
-a 4xx and retry after a 503, so every failure that a retry may cure is a 503. Records that are
-stored but lack the write concern get a 202, because each retry would store another copy.
+a 4xx and retry after a 503, so every failure that a retry may cure is a 503, except for the 429 of
+the rate limit. Records that are stored but lack the write concern get a 202, because each retry
+would store another copy.
 """
 
 from __future__ import annotations
@@ -283,7 +284,7 @@ class IngestRoute:
         self, problem: CompleteResponse, path: str, fields: Mapping[bytes, bytes]
     ) -> CompleteResponse:
         """Count an error response, and return it in the format that the sender can read."""
-        if problem.status < 500:
+        if problem.status < 500 and problem.status != 429:
             self.refusals.record_refusal(problem.status, path, fields)
         media_type = _media_type(fields)
         if _OTLP_PATH.search(path) and media_type in (PROTOBUF_MEDIA_TYPE, "application/json"):
@@ -325,6 +326,7 @@ class IngestRoute:
         if delivery.encoding != "identity":
             size = len(body)
             try:
+                self._appends.check_rate_before_parsing(delivery.fields)
                 body = await self._parser_for(body).run(
                     partial(inflate, body, delivery.encoding, size_max)
                 )
@@ -332,6 +334,7 @@ class IngestRoute:
                 budget.release(size)
             budget.reserve(len(body))
         try:
+            self._appends.check_rate_before_parsing(delivery.fields)
             if (batches := self._parse_inline(body, delivery)) is None:
                 batches = await self._parser_for(body).run(
                     partial(parse_batches, body, delivery, self._limits)
@@ -389,6 +392,7 @@ class IngestRoute:
             # One record may exceed the limit of a batch. The master then accepts it only alone.
             is_batch=count > 1 or size <= self._limits.batch_body_bytes_max,
             is_ingested=True,
+            is_continuation=progress.count > 0,
             topics=(progress.delivery.topic,) * count,
         )
         if not progress.is_pending:
@@ -502,6 +506,7 @@ INGEST_OPERATION = describe_operation(
                 Ingested,
             ),
             *("malformed-json", "malformed-text", "too-large", "unsupported-media-type"),
+            "rate-limited",
         ),
         202: describe_json_response(
             "All records are stored, but not yet on enough nodes. Do not send them again.", Ingested

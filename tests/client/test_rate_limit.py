@@ -1,0 +1,68 @@
+"""How an append waits when its token has reached the append limit."""
+
+import json
+
+import pytest
+
+from replog import InDoubtError, RateLimitedError
+from replog.client.wire import PROBLEM_JSON, NodeResponse
+from tests.client.stepper import A, B, Pause, Stepper, fields, health
+
+STORED = NodeResponse(
+    A, 200, {"log-acks": "3/3"}, b'{"status":"success","log":{"id":1,"message":"x"}}'
+)
+
+
+def problem(name, status, after_s=0):
+    body = json.dumps({"type": f"/problems/{name}", "retryable": status == 429}).encode()
+    return NodeResponse(
+        A, status, {"content-type": PROBLEM_JSON, "retry-after": str(after_s)}, body
+    )
+
+
+def limited(after_s):
+    return problem("rate-limited", 429, after_s)
+
+
+def append(client, responses, **options):
+    """Run an append whose attempts get these responses, and return the attempts."""
+    call, outcome, attempts = client.calls.append("x", **options), None, []
+    while True:
+        try:
+            effect = call.send(outcome)
+        except StopIteration:
+            return attempts
+        if isinstance(effect, Pause):
+            client.now, outcome = client.now + effect.seconds, None
+        elif effect.request.body is None:
+            outcome = health(0)
+        else:
+            outcome = responses[len(attempts)]
+            attempts.append(effect)
+
+
+def test_append_waits_at_one_node_with_one_key_for_longer_than_retry_for():
+    client = Stepper(A, B, retry_for_s=5)
+    attempts = append(client, [limited(70), limited(40), limited(10), STORED])
+
+    assert client.now == 70
+    assert [(call.url, fields(call)["key"]) for call in attempts] == [(A, "key-1")] * 4
+    assert [type(error) for error in client.retries] == [RateLimitedError] * 3
+
+
+@pytest.mark.parametrize(("retry_for_s", "timeout"), [(0, None), (30, 9)])
+def test_append_that_cannot_wait_fails_at_once(retry_for_s, timeout):
+    client = Stepper(A, B, retry_for_s=retry_for_s)
+    with pytest.raises(RateLimitedError) as raised:
+        append(client, [limited(10)], timeout=timeout)
+    assert (client.now, raised.value.problem.retry_after_s) == (0, 10)
+
+
+def test_refused_retry_leaves_the_append_in_doubt():
+    with pytest.raises(InDoubtError):
+        append(Stepper(A), [problem("no-answer", 502), limited(10)], timeout=5)
+
+
+def test_append_with_its_own_retry_time_keeps_its_timeout_for_the_write_concern():
+    attempts = append(Stepper(A, retry_for_s=0), [limited(20), STORED], timeout=1, retry_for=5)
+    assert fields(attempts[1])["timeout"] == 1
