@@ -21,6 +21,7 @@ import pytest
 from google.rpc.status_pb2 import Status
 
 from replog.testing import LocalCluster, free_ports
+from tests.cli.runner import invoke
 from tests.project.source import ROOT
 from tests.support.cluster import S1, S2, ProcessCluster
 from tests.support.joined_cluster import JoinedCluster
@@ -124,16 +125,17 @@ def test_python_logging_record_arrives_through_the_opentelemetry_sdk(urls):
     assert record["resource"]["service.name"] == "shop"
 
 
-def running_syslog_ng(directory, urls, log_path=None):
+def running_syslog_ng(directory, urls, log_path=None, body=None):
     """Run syslog-ng with the guide's destination. By default, it ships the file `input`."""
     log_path = log_path or (
         f'log {{ source {{ file("{directory}/input" flags(syslog-protocol)); }};\n'
         "  destination(d_replog); flags(flow-control); };\n"
     )
+    destination = settings("conf", urls)
+    if body is not None:
+        destination = re.sub(r"body\(.*", body, destination)
     (directory / "conf").write_text(
-        "@version: 3.38\noptions { use-dns(no); dns-cache(no); };\n"
-        + settings("conf", urls)
-        + log_path
+        "@version: 3.38\noptions { use-dns(no); dns-cache(no); };\n" + destination + log_path
     )
     files = [f"--{name}={directory}/{name}" for name in ("persist-file", "pidfile", "control")]
     return running(
@@ -171,13 +173,17 @@ def test_syslog_ng_ships_only_the_access_log_to_a_second_cluster(tmp_path):
         request(f"{url}/logs", b'{"message":"x"}')
         request(f"{url}/logs")
         request(f"{url}/trim", b'{"to":1}')
-        with running_syslog_ng(tmp_path, archive.urls, log_path) as output:
+        [body] = re.findall(r"`(body\(.*?)`", guide)
+        with running_syslog_ng(tmp_path, archive.urls, log_path, body) as output:
             wait_until(
                 lambda: "trim" in str(entries(archive.urls, "syslog")),
                 "the trim arrives",
                 explain=output,
             )
-        records = [json.loads(one["message"]["MESSAGE"]) for one in entries(archive.urls, "syslog")]
+        records = [one["message"] for one in entries(archive.urls, "syslog")]
+        [search] = re.findall(r"`replog (get --topic syslog .*?)`", guide)
+        found = invoke(*search.split(), "-o", "raw", "--url", archive.urls[-1])
+    assert json.loads(found.stdout) == records[-1]
     assert [(one["by"], one["action"]) for one in records] == [("ann", "read_log"), ("ann", "trim")]
 
 
