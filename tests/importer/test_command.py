@@ -52,12 +52,12 @@ class Importer:
         assert result.exit_code == code, result.output
         return result.output
 
-    def interrupt(self, *arguments, number=signal.SIGTERM):
-        """Stop an import after the log has stored the second batch, which stays in the outbox."""
+    def interrupt(self, *arguments, number=signal.SIGTERM, first_row=11):
+        """Stop an import after the log has stored a batch, which stays in the outbox."""
         delete = OutboxTable.delete
 
         def delete_or_stop(table, batch):
-            if batch.rows[0].id > 1:
+            if batch.rows[0].id == first_row:
                 signal.raise_signal(number)
             delete(table, batch)
 
@@ -117,6 +117,24 @@ def test_changed_content_or_options_need_a_flag_that_is_safe_to_repeat(importer)
     importer.run(path, "--accept-changes")
     importer.run(path, "--accept-changes")
     assert importer.stored() == events(0, 2) + events(0, 3)
+
+
+def test_newer_export_under_another_name_is_refused(importer):
+    old, new = importer.write("a", events(0, 2)), importer.write("b", events(0, 3))
+    importer.run(old, new, code=2)
+    importer.run(old)
+    assert "--accept-changes" in importer.run(new, code=2)
+    assert importer.stored() == events(0, 2)
+
+
+def test_refused_first_request_leaves_no_import_unless_it_was_sent_before(importer):
+    path = importer.write("a", events(0, 35))
+    assert "appended nothing" in importer.run(path, "-w", "5", "--topic", "wrong", code=1)
+    assert not importer.state_has_messages
+    importer.interrupt(path, first_row=1)
+    assert "confirmed 0 of 35" in importer.run(path, "-w", "5", code=1)
+    importer.run(path)
+    assert importer.stored() == events(0, 35)
 
 
 def test_pipe_is_recognised_by_its_content_and_refused_if_it_has_grown_or_is_empty(importer):

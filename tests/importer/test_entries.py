@@ -137,6 +137,15 @@ REFUSED = [
     (b"a,b\n" + b"1,2\n" * 9000 + b"\xe9,2\n", {}, "line 9002: .*--encoding"),
     (gzip.compress(b"{}\n")[:-4], {}, "cut off"),
     (gzip.compress(b"{}\n")[:-8] + bytes(8), {}, "damaged"),
+    ('{"Records":[{"a":1}]}\n' * 2, {}, "--split 'Records'"),
+    ('{"hits":{"n":1,"hits":[{"a":1}]}}', {}, "jq -c '.hits.hits"),
+    ('[[{"a":1}],[{"a":2}]]', {}, "array of objects"),
+    ("a,b\nx,y\n\nx,y,z\nu,v,w\n", {}, "line 4: .*like a table"),
+    ("a\nb\nc\nx|y\nu|v\n", {}, "line 4: .*like a table"),
+    ("Audit, May\n\nid,user\n1,a\n", {}, "line 1: .*like a title"),
+    ("<html>\n</html>\n", {"name": "events.csv"}, "line 1: .*like a value"),
+    ('id\tq\n1\t"hi\n2\t5"\n', {}, "line 2: .*unquoted-tsv"),
+    ("a,b\n1,é\n", {"encoding": "cp1252"}, "is UTF-8"),
     (workbook(), {}, "is a workbook; .*CSV UTF-8"),
 ]
 
@@ -159,6 +168,12 @@ def test_skipped_title_and_missing_line_ending_give_warnings(open_reader):
     title, ending = open_reader(f"Audit\n{CSV.rstrip()}").warnings
     assert "line 2" in title
     assert "cut off" in ending
+
+
+def test_cell_that_prevents_nesting_gives_a_warning(open_reader):
+    list(reader := open_reader("a,b\n1,{}\n2,NULL\n"))
+    [warning] = reader.warnings
+    assert "line 3" in warning
 
 
 def test_file_that_grows_while_it_is_read_is_refused(open_reader, tmp_path):
@@ -196,7 +211,7 @@ def test_csv_cells_are_unchanged(read, seed):
     writer = csv.DictWriter(text := io.StringIO(), "abc", delimiter=",;\t"[seed % 3])
     writer.writeheader()
     writer.writerows(rows)
-    assert [*map(json.loads, read(text.getvalue()))] == rows
+    assert [*map(json.loads, read(text.getvalue(), format="csv"))] == rows
 
 
 @pytest.mark.parametrize(

@@ -53,19 +53,15 @@ def shell(url, tmp_path):
 def test_examples_print_what_the_guide_shows(shell, url, tmp_path):
     (tmp_path / "cloudtrail").mkdir()
     for day in (1, 2):
-        content = gzip.compress(b'{"Records":[{"day":%d},{}]}' % day)
+        content = gzip.compress(b'{"Records":[{"n":%d},{"n":%d}]}' % (2 * day, 2 * day + 1))
         (tmp_path / "cloudtrail" / f"{day}.json.gz").write_bytes(content)
     for script, documented in EXAMPLES:
         if "psql" not in script:
             output = shell(script)
             assert matches_documented(output, documented or "…"), output
     with Client(url) as client:
-        assert [e.message for e in client.read(topic="aws")] == [
-            '{"day":1}',
-            "{}",
-            '{"day":2}',
-            "{}",
-        ]
+        messages = [entry.message for entry in client.read(topic="aws")]
+    assert messages == [f'{{"n":{n}}}' for n in range(2, 6)]
     assert len(list(tmp_path.glob("replog/imports/*.db"))) == 1
 
 

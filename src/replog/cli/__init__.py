@@ -22,6 +22,7 @@ status_table      the table of nodes behind `replog status` and `replog top`
 consumer_table    the table of consumers
 wait_notices      explains which nodes a waiting append still needs
 appending         the parts of `replog append`
+importing         the parts of `replog import`
 diagnostics       the checks behind `replog doctor`
 metrics_port      the Prometheus endpoint of the mirror, the outbox relay and the backup
 backup_job        one round of `replog backup`, and the loop of `--follow`

@@ -242,35 +242,41 @@ class JsonRecords:
             yield SourceRecord(line, b"{%b}" % bytes(fields[1:]))
 
     def _refuse_ambiguous(self, records: Iterator[SourceRecord]) -> Iterator[SourceRecord]:
-        is_plain = self._scanner.peek() == "{" and self._options.split is None
-        doubled_line, may_be_doubled = None, is_plain
-        wrapped_field, may_be_wrapped = None, is_plain
+        """Refuse a file if all its backslashes are doubled, or all its records wrap an array."""
+        doubled_line, may_be_doubled = None, self._scanner.peek() == "{"
+        split_advice, may_be_wrapped = None, self._options.split is None
         for record in records:
             if may_be_doubled and b"\\" in record.message:
                 may_be_doubled = _has_doubled_backslashes(record.message.decode())
                 doubled_line = doubled_line or record.line
             if may_be_wrapped:
-                wrapped_field = None if wrapped_field else _find_wrapped_array(record.message)
-                may_be_wrapped = wrapped_field is not None
+                split_advice = advise_splitting(record.message)
+                may_be_wrapped = split_advice is not None
             yield record
         if may_be_doubled and doubled_line is not None:
-            cause = f"{_COPY_ADVICE}. If the backslashes are right, add --format json"
+            cause = f"{_COPY_ADVICE}. If they are right, import this file with --format json"
             raise self._source.error(doubled_line, cause)
-        if wrapped_field is not None:
+        if split_advice is not None:
             raise self._source.error(
                 None,
-                f"the file is one object with an array of objects; add --split {wrapped_field!r} "
-                "to import its elements, or --format json to import it as one entry",
+                f"each record is mostly an array of objects; {split_advice}, or import this file "
+                "with --format json to keep its records whole",
             )
 
 
-def _find_wrapped_array(message: bytes) -> str | None:
-    fields = decode_fields(message)
-    for name, value in fields.items():
-        is_large = len(fields) == 1 or len(value) >= _WRAPPED_SHARE_MIN * len(message)
-        if is_large and bytes(value).startswith(b"[{"):
-            return name
-    return None
+def advise_splitting(message: bytes) -> str | None:
+    """Say how to import the elements of an array of objects that makes up most of `message`."""
+    path: list[str] = []
+    while fields := decode_fields(message):
+        name, largest = max(fields.items(), key=lambda field: len(field[1]))
+        if len(largest) < _WRAPPED_SHARE_MIN * sum(map(len, fields.values())):
+            return None
+        path, message = [*path, name], bytes(largest)
+    if not message.startswith(b"[{"):
+        return None
+    if len(path) == 1:
+        return f"add --split {path[0]!r} to import the array's elements"
+    return f"extract the array's elements with a tool such as `jq -c '.{'.'.join(path)}[]'`"
 
 
 def decode_fields(message: bytes) -> dict[str, msgspec.Raw]:
