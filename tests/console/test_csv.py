@@ -11,7 +11,7 @@ from tests.console.page import Console
 from tests.support.cluster import ProcessCluster
 from tests.support.tools import needs
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes, needs("chromium")]
+pytestmark = [pytest.mark.slow, needs("chromium")]
 
 PIECES = [
     *'=+-@;,"\\/ \t\r\n\x00\x1b\x7f\x85\xa0\u202e\u2028\ufeff\uff1d\uff0d1٣ü😀',
