@@ -4,6 +4,7 @@ One node of each system holds the same events, and answers through its Python cl
 reads something else. The program fails unless both systems return the same rows.
 
 A second table shows what the first build of the field index costs, and how it affects appends.
+A third shows what a search within a topic or prefix costs.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from tempfile import TemporaryDirectory
 
 import psycopg
 
-from benchmarks import field_index
+from benchmarks import field_index, topic_search
 from benchmarks.events import old_log
 from benchmarks.machine import process_cpu_s
 from benchmarks.nodes import linked_copy, running_node
@@ -264,8 +265,8 @@ def _measure_reads(
 
 def measure(
     directory: Path, entries: int, program: programs.Program, before: Path | None
-) -> tuple[list[list[str]], dict[str, str]]:
-    """Return the rows of the reads on one log, and the measurements of its field index.
+) -> tuple[list[list[str]], dict[str, str], list[list[str]]]:
+    """Return the measurements of one log: its reads, its field index and its topic searches.
 
     Data that is already in `directory` is used again.
     """
@@ -280,7 +281,8 @@ def measure(
         with running_node(directory) as node:
             field_index.wait_until_built(node)
             rows = [*_measure_reads(log, cursor, node, other)]
-    return rows, measurements | field_index.appends_during_build(directory)
+            searches = [*topic_search.measure(log, [node, other] if other else [node])]
+    return rows, measurements | field_index.appends_during_build(directory), searches
 
 
 def _duration(answers: Sequence[Answer]) -> str:
@@ -318,12 +320,15 @@ def main(arguments: Sequence[str] | None = None) -> None:
         sys.exit(f"The comparison failed: {error}")
     header = ["Read", "Entries", "Returned", "replog, ms", f"PostgreSQL {program.version}, ms"]
     header += ["Before, ms", "Node's CPU now / before, ms"] if options.before else []
-    reads, measurements = zip(*results, strict=True)
+    reads, measurements, searches = zip(*results, strict=True)
     print(markdown_table(header, (row for rows in zip(*reads, strict=True) for row in rows)))
     header = ["Field index", *(f"{count:,} entries" for count in options.entries)]
     print()
     rows = ([name, *(one[name] for one in measurements)] for name in measurements[0])
     print(markdown_table(header, rows))
+    print()
+    header = topic_search.header(has_other=options.before is not None)
+    print(markdown_table(header, (row for rows in searches for row in rows)))
 
 
 if __name__ == "__main__":

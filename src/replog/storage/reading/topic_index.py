@@ -89,6 +89,14 @@ CACHED_PREFIXES_MAX: Final = 16
 SMALL_TOPIC_ENTRIES_MAX: Final = 1000
 """The ids of such a topic are read along with its links, which saves a query for each piece."""
 
+SPARSE_SPACING_BYTES: Final = 64 * 1024
+"""Scanning this much of the log for a text costs about as much as finding and reading one entry."""
+SPARSE_SPACING_ENTRIES_MAX: Final = 128
+"""Entries that are this far apart are sparse even if they are small, because many searches cost
+more for each line than for its bytes."""
+FEW_TOPICS: Final = 128
+"""Merging the ids of this many topics is cheap in a log of any length."""
+
 _SCHEMA: Final = """\
 CREATE TABLE coverage (log_id TEXT, first_id INTEGER, last_id INTEGER, hash BLOB,
     topics_checksum INTEGER, pieces_checksum INTEGER, checksum INTEGER);
@@ -285,7 +293,8 @@ class TopicIndex:
         """Caches the results of database queries, and is cleared by each write.
 
         The key (filter, piece) holds the matching ids in that piece of the index. The key (filter,
-        -n) holds the pieces that have matches among the last n stored ids.
+        -n) holds the pieces that have matches among the last n stored ids. The key (filter, 0)
+        holds 1 if the stored pieces have few topics with a prefix, and otherwise 0.
         """
         self._largest_stored: dict[tuple[str, int], dict[str, TopicRow | None]] = {}
         """The rows that the last call of `largest_topics` read. It is cleared with `_cache`."""
@@ -394,6 +403,41 @@ class TopicIndex:
             return first
 
         return self._run_locked(query, last)
+
+    def sparse_spacing(self, id: EntryId) -> int:
+        """Return how far apart ids near `id` must be for reading them to cost less than a scan.
+
+        This does no I/O, and takes no lock.
+        """
+        segment = self._segment_set.segment_containing(id)
+        if segment is None:
+            return SPARSE_SPACING_ENTRIES_MAX
+        entries = segment.stop.head.last_id + 1 - segment.first_id
+        spacing = 1 + SPARSE_SPACING_BYTES * entries // segment.stop.offset
+        return min(spacing, SPARSE_SPACING_ENTRIES_MAX)
+
+    def has_few_topics(self, prefix: str) -> bool:
+        """Return whether listing the ids of a prefix costs little compared with a scan of the log.
+
+        Listing reads a row for each topic in each piece. If there are too many rows, the entries
+        cannot be sparse. Raises: StorageError.
+        """
+
+        def limit_before(id: EntryId) -> int:
+            entries = max(0, id - self._segment_set.first_id)
+            return FEW_TOPICS + entries // self.sparse_spacing(EntryId(id - 1))
+
+        def query(_: sqlite3.Connection) -> bool:
+            if (are_few_stored := self._cache.get(key := (f"{prefix}*", 0))) is None:
+                limit = limit_before(self._memory_piece_id)
+                rows = self._piece_table.estimate_rows(*_name_range(prefix), limit=limit)
+                self._cache.put(key, are_few_stored := [EntryId(rows < limit)])
+            limit = limit_before(self._next_id)
+            return (
+                any(are_few_stored) and len(self._memory_piece.names(prefix, count=limit)) < limit
+            )
+
+        return self._run_locked(query)
 
     def list_topics(self, prefix: str, last: EntryId, *, after: str, count: int) -> list[Topic]:
         """Return up to `count` topics with `prefix` whose names sort after `after` in UTF-8 order.
