@@ -1,4 +1,4 @@
-"""A bucket's errors and retries."""
+"""A bucket's requests, errors and retries."""
 
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler
@@ -56,8 +56,9 @@ def server():
     """Answers with `respond()`: a status, a body and its claimed length, or None to hang up."""
 
     class Handler(BaseHTTPRequestHandler):
-        def do_GET(self):
+        def do_GET(self, upload=b""):
             server.paths.append(self.path)
+            server.last_request = self.command, self.headers["Range"], upload
             if (response := server.respond()) is not None:
                 status, body, length = response
                 self.send_response_only(status)
@@ -67,7 +68,9 @@ def server():
 
         def do_PUT(self):
             server.before_upload()
-            self.rfile.read(int(self.headers["Content-Length"]))
+            self.do_GET(self.rfile.read(int(self.headers["Content-Length"])))
+
+        def do_DELETE(self):
             self.do_GET()
 
     with QuietServer(("127.0.0.1", 0), Handler) as server:
@@ -87,6 +90,21 @@ def refusal(status, code):
 
 
 FAULTS = {"503": refusal(503, b"ServiceUnavailable"), "cut-off": (200, b"da", 4), "reset": None}
+
+
+def test_object_is_written_read_and_deleted_under_the_prefix(open_bucket, server):
+    responses = whole(b""), whole(b"data"), whole(b"at", 206), whole(b"", 204)
+    server.respond = iter([*responses, refusal(404, b"NoSuchKey")]).__next__
+    bucket = open_bucket(server.url)
+    bucket.put("marks", b"data")
+    assert server.last_request == ("PUT", None, b"data")
+    assert bucket.get("marks") == b"data"
+    assert bucket.get("marks", range(1, 3)) == b"at"
+    assert server.last_request == ("GET", "bytes=1-2", b"")
+    bucket.delete("marks")
+    assert server.last_request == ("DELETE", None, b"")
+    assert bucket.get("marks") is None
+    assert set(server.paths) == {"/logs/orders/marks"}
 
 
 @pytest.mark.slow

@@ -134,7 +134,6 @@ def test_search_finds_the_placeholder_and_not_the_text(log):
     assert (found("text"), found("erased")) == ([1, 2, 5, 7, 8], [3, 4, 6])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("entry_id", "ids", "erased"),
     [(5, [2, 5, 7], "entries 3 to 4, 6 were"), (2, [1, 2, 5], "entries 3 to 4 were")],

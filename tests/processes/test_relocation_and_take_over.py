@@ -156,7 +156,6 @@ def test_all_nodes_move_at_once(cluster: JoinedCluster) -> None:
     append(cluster, "b", "moved")
 
 
-@pytest.mark.slow
 def test_lost_nodes_rejoin_as_the_take_over_advises(cluster: JoinedCluster) -> None:
     a, b, c = cluster.node.values()
     for node in (a, b, c):
