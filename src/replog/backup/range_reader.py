@@ -303,6 +303,8 @@ class RangeReader:
         first_id = earlier.ids.stop if earlier else self._files[0].first_id if self._files else 1
         if later and later.ids.start <= first_id:
             text = f"the hash chain breaks before entry {first_id}"
+        elif later and later.ids.start == first_id + 1:
+            text = f"entry {first_id} is missing or corrupt"
         else:
             end = f"to {later.ids.start - 1}" if later else "and later"
             text = f"entries {first_id} {end} are missing or corrupt"

@@ -88,8 +88,8 @@ def print_empty_period(since: str | None, until: str | None, topic: str | None =
     where = " ".join(f"--where 'FIELD{sign}{time}'" for sign, time in bounds.items() if time)
     print_note(
         f"found no entry{of_topic} that was stored in this period: --since and --until mean the "
-        f"time of storage. To search by the event's own time field, use `{program_name()} get "
-        f"{where}`"
+        f"time of storage. To search by the event's own time field, run `{program_name()} get` "
+        f"with these options instead: {where}"
     )
 
 
