@@ -100,6 +100,14 @@ async def test_accept_loss_applies_to_one_start(drive):
     assert not node.core.config.accepts_loss
 
 
+@pytest.mark.parametrize(("take_over", "leftovers"), [(False, ("accept-loss",)), (True, ())])
+async def test_spent_accept_loss_is_reported_unless_take_over_is_added(drive, take_over, leftovers):
+    node = await drive("master", accept_loss=True)
+    await node.perform(StoreEpoch(1, "another/1"))
+    node = await node.restart(take_over=take_over)
+    assert node.node.spent_flags == leftovers
+
+
 async def test_take_over_applies_until_it_has_started_an_epoch(drive):
     node = await drive("master", take_over=True)
     for owner in ("another/1", f"{node.node.node_id}/1"):
