@@ -11,6 +11,7 @@ from replog.cli.filter_mistakes import Mistakes, find_mistakes
 from replog.cli.filters import parse_conditions
 from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster
+from tests.support.waiting import DEADLINE_S
 
 _numbers = count()
 
@@ -78,6 +79,7 @@ def name():
 @pytest.fixture
 def consume(run, name, tmp_path, monkeypatch):
     """Return a function that runs the consumer, and returns its result and all delivered ids."""
+    monkeypatch.setattr("replog.cli.consumer_check.SEARCH_FOR_S", DEADLINE_S)
     monkeypatch.setattr(logging.getLogger("replog.consume"), "handlers", [])
     (ids := tmp_path / "ids").touch()
     handler = shlex.join(["sh", "-c", 'echo $REPLOG_ID >>"$0"', str(ids)])
@@ -101,19 +103,21 @@ def test_empty_search_suggests_options_that_find_the_entries(run):
     assert run(f"get {result.stderr.partition('meant:')[2]}").stdout.count("\n") == 2
 
 
-def test_new_consumer_with_a_proven_mistake_is_refused_until_it_is_created(consume, run, name):
-    options = "--where type=paid --where type=refunded"
-    result, ids = consume(options)
-    assert (result.exit_code, ids) == (2, [])
-    assert f'"{name}"' not in run("consumers --json").stdout
-    run(result.stderr.partition("run: replog")[2])
-    result, ids = consume(options)
+def test_new_consumer_with_a_suspicious_filter_starts_and_suggests_a_correction(consume):
+    result, ids = consume("--where type=pa*")
     assert (result.exit_code, ids) == (0, [])
-    assert "'type|=paid'" in result.stderr
+    assert "'type^=pa'" in result.stderr
+
+
+def test_unfinished_search_warns_only_a_new_consumer(consume, run, name, monkeypatch):
+    monkeypatch.setattr("replog.cli.consumer_check.SEARCH_FOR_S", 0)
+    assert "no recent entry matches" in consume("--where type=rare")[0].stderr
+    assert run(f"consumers set {name} --from start").exit_code == 0
+    assert consume("--where type=rare")[0].stderr == ""
 
 
 @pytest.mark.parametrize(
-    "options", ["--where tpye=paid", "--topic Orders", "--where tags=paid --where tags=refunded"]
+    "options", ["--where tpye=paid", "--topic Orders", "--where type=paid --where type=refunded"]
 )
 def test_consumer_without_matches_runs_and_says_how_to_get_the_entries_back(consume, run, options):
     result, ids = consume(options)

@@ -9,12 +9,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import accumulate, product
+from itertools import product
 
 from replog.storage.reading.condition_parser import ConditionError, parse_conditions
-from replog.storage.reading.field_conditions import RANGE_OPERATORS, FieldCondition, Operator
+from replog.storage.reading.field_conditions import RANGE_OPERATORS, FieldCondition
 from replog.storage.reading.instants import parse_instant
-from replog.storage.reading.json_search import has_fields
 
 _PATH = r"[\w.@$-]+"
 _PLAIN_LIST = re.compile(rf"({_PATH}\|=)([\w.@:/-]+(?:[,|][\w.@:/-]+)+)")
@@ -125,12 +124,3 @@ def _describe_empty_ranges(where: Sequence[str]) -> Iterator[str]:
         ):
             bounds = " and ".join(one.operator.value + one.value for one in (low, high))
             yield f"no value is both {bounds}"
-
-
-def has_array(message: str, where: Sequence[str]) -> bool:
-    """Return whether `message` has an array on the path of a condition."""
-    return any(
-        has_fields(message, [FieldCondition(f"{path}.0", "", operator=Operator.PREFIX)])
-        for condition in parse_conditions(where, is_literal=False)
-        for path in accumulate(condition.path.split("."), "{}.{}".format)
-    )
