@@ -267,9 +267,27 @@ def test_search_gives_an_older_node_time_to_scan_its_whole_log(harness):
     [
         (("at>=2026-02-01 09:00",), "instants"),
         (("n=1", "at<20260201T090000Z"), "instants"),
-        (("at>=2026-02-01", "at=2026-02-01T09:00Z"), None),
+        (("at>=2026-02-01",), "instants"),
+        (("at<2026-02",), "instants"),
+        (("invoice>=2026-0017", "at=2026-02-01T09:00Z"), None),
         (2 * ("at>=2026-02-01 09:00",), None),
     ],
 )
-def test_range_with_a_time_of_day_requires_a_node_that_compares_instants(where, expected):
+def test_range_of_times_asks_for_a_node_that_compares_instants(where, expected):
     assert SearchTerms(where=where).query()["times"] == expected
+
+
+@pytest.mark.parametrize(("older", "warnings"), [(URLS[:2], 0), (URLS, 1)])
+def test_range_of_times_is_compared_as_text_only_if_all_nodes_are_older(
+    harness, caplog, older, warnings
+):
+    refusal = problem("bad-parameter", parameter="times")
+    body = refusal.json() | {"detail": 'The parameter "times" is unknown: this call takes from.'}
+    headers = {"content-type": refusal.headers["content-type"]}
+    harness.cluster.messages = messages(2)
+    for url in older:
+        harness.cluster.fail(url, respond_with(httpx2.Response(400, headers=headers, json=body)))
+    with harness.client() as client:
+        assert list(client.read(where="at>=2026-02-01", page=1)) == entries(1, 2)
+    assert caplog.text.count("compare times as text") == warnings
+    assert ("times" in harness.cluster.requests[-1].url.params) == (not warnings)

@@ -61,6 +61,10 @@ class Transport(Protocol):
 
     def new_key(self) -> str: ...
 
+    def warn(self, text: str) -> None:
+        """Log a warning for the user."""
+        ...
+
     def on_retry(self, error: ClientError) -> None:
         """Report the error of a failed round, before the next round starts."""
         ...
