@@ -90,8 +90,9 @@ def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
         for body in (None, 200_000 * b"x"):
             with pytest.raises(HTTPError) as refused:
                 urlopen(f"{node.url}/logs", body, timeout=30)
-            assert refused.value.code == 400
-            assert "accepts only HTTPS" in json.load(refused.value)["detail"]
+            with refused.value as response:
+                assert response.code == 400
+                assert "accepts only HTTPS" in json.load(response)["detail"]
         cluster.stop(MASTER)
 
 
