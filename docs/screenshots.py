@@ -7,6 +7,7 @@ python -m docs.screenshots         ports 8000 to 8002 must be free, or give anot
 from __future__ import annotations
 
 import json
+import math
 import random
 import shutil
 import subprocess
@@ -32,7 +33,7 @@ SIZE = {"width": 1280, "height": 800}
 
 
 class ShopLog(OldLog):
-    """An audit log whose events are short enough for a picture."""
+    """An audit log whose events are short enough for a picture, and are most frequent by day."""
 
     def entry(self, entry_id: int) -> OldEntry:
         entry, chance = super().entry(entry_id), random.Random(entry_id)
@@ -45,10 +46,18 @@ class ShopLog(OldLog):
             "action": chance.choice(actions[entry.by]),
             "amount": chance.randint(500, 20_000) / 100,
             "currency": "EUR",
-            "user": {"id": entry.user, "ip": f"192.0.2.{entry.user + 100}"},
+            "user": {"id": entry.user + 40, "ip": f"192.0.2.{entry.user + 100}"},
             "outcome": chance.choice(("ok", "ok", "ok", "denied")),
         }
-        return replace(entry, message=json.dumps(event), topic=f"order-{4000 + entry_id // 9}")
+        even_time = datetime.fromisoformat(entry.time)
+        phase = math.tau * even_time.timestamp() / 86_400
+        stored = even_time + timedelta(hours=2.2 * math.sin(phase) + 3 * math.sin(phase / 7))
+        return replace(
+            entry,
+            message=json.dumps(event),
+            topic=f"order-{4000 + entry_id // 9}",
+            time=stored.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+        )
 
 
 @contextmanager
@@ -89,6 +98,25 @@ def picture(page: Page, name: str) -> None:
     print(name, (IMAGES / f"{name}.png").stat().st_size)
 
 
+def picture_searches(page: Page, url: str) -> None:
+    """Make the pictures of the Entries view."""
+    page.goto(f"{url}/console#entries?column=action")
+    page.fill("#find", "user.id=42 since:2026-12-22 until:2026-12-23")
+    page.press("#find", "Enter")
+    expect(page.locator("#status")).to_contain_text("found")
+    page.locator(".row").nth(2).click()
+    expect(page.locator("#copies")).to_be_visible()
+    expect(page.locator("#chart-total")).to_contain_text("entries")
+    picture(page, "console-entries")
+    page.emulate_media(color_scheme="dark")
+    page.set_viewport_size(SIZE | {"height": 660})
+    page.fill("#find", "action=refund outcome=denied since:2026-12-15 until:2026-12-24")
+    page.press("#find", "Enter")
+    expect(page.locator("#status")).to_contain_text("found in the newest")
+    page.hover("#bar-44")
+    picture(page, "console-chart")
+
+
 def main(port: int) -> None:
     """Make all pictures."""
     IMAGES.mkdir(exist_ok=True)
@@ -98,18 +126,12 @@ def main(port: int) -> None:
             executable_path=shutil.which("chromium"), args=["--no-sandbox"]
         )
         log = ShopLog(
-            entries=20_000, users=60, age=timedelta(days=29), end=datetime(2026, 12, 24, tzinfo=UTC)
+            entries=20_000, users=8, age=timedelta(days=29), end=datetime(2026, 12, 24, tzinfo=UTC)
         )
         log.write(*(Path(data_dir, name) for name in ("master", "secondary-1", "secondary-2")))
         with cluster(port, data_dir) as url:
             page = browser.new_page(viewport=SIZE, color_scheme="light")
-            page.goto(f"{url}/console#entries?column=action")
-            page.fill("#find", "user.id=42 since:2026-12-22 until:2026-12-23")
-            page.press("#find", "Enter")
-            expect(page.locator("#status")).to_contain_text("found")
-            page.locator(".row").nth(2).click()
-            expect(page.locator("#copies")).to_be_visible()
-            picture(page, "console-entries")
+            picture_searches(page, url)
             page.close()
         with cluster(port, data_dir, "--fresh", "--failover", "new") as url:
             page = browser.new_page(viewport=SIZE, color_scheme="light")

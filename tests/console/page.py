@@ -70,6 +70,19 @@ class Console:
         self.page.fill(selector, text)
         self.page.press(selector, "Enter")
 
+    def wait_for_search(self, text: str) -> None:
+        """Wait until the search field contains exactly `text`."""
+        wait_until(
+            lambda: self.page.input_value("#find") == text,
+            f"the search field contains {text}",
+            explain=lambda: self.page.input_value("#find"),
+        )
+
+    def choose_local_zone(self) -> None:
+        self.page.click("#period summary")
+        self.page.select_option("[name=zone]", "local")
+        self.page.keyboard.press("Escape")
+
     def close(self, *, expected: str = "^$") -> None:
         """Close the page, and assert that it logged no errors except for network errors and
         those that match `expected`.

@@ -30,6 +30,22 @@ export function linkWithFilters(added) {
   return linkTo({ filters: [...readAddress().filters.filter(pair => !isReplaced(pair)), ...added] })
 }
 
+/** Return the filter pairs of a period. Either end may be missing. */
+export const periodFilters = (since, until) =>
+  Object.entries({ since, until }).filter(([, time]) => time)
+
+const filtersExcept = (...names) => readAddress().filters.filter(([name]) => !names.includes(name))
+
+export const linkWithPeriod = (since, until) =>
+  linkTo({
+    filters: [...filtersExcept('since', 'until'), ...periodFilters(since, until)],
+    id: null,
+  })
+
+/** Return a link whose period applies to a JSON field or, without a path, to the time of storage. */
+export const linkWithTimeField = path =>
+  linkTo({ filters: [...filtersExcept('time'), ...(path ? [['time', path]] : [])] })
+
 export function linkTogglingColumn(path) {
   const { columns } = readAddress()
   return linkTo({

@@ -20,6 +20,7 @@ import { describeCopies, drawLanes, fetchAcks } from './acks.js'
 import { absoluteLink, linkTo, linkTogglingColumn, linkWithFilters } from './address.js'
 import { filtersForField } from './conditions.js'
 import { isValue, jsonTokens } from './json.js'
+import { BACKUP_ADVICE } from './scan.js'
 import { formatOffset, formatTime } from './times.js'
 
 const LINKED_TOKENS_MAX = 5000 // Further tokens are plain text, which is quicker to draw.
@@ -77,7 +78,8 @@ function drawEntry() {
   const { id, entry, preview, error, onFollowTopic } = selection
   const message = entry?.message ?? preview ?? ''
   const tokens = jsonTokens(message)
-  const problem = entry || !error ? '' : `The entry cannot be shown. ${error.message}`
+  const advice = error?.status === 410 ? ` ${BACKUP_ADVICE}` : ''
+  const problem = entry || !error ? '' : `The entry cannot be shown. ${error.message}${advice}`
   panel.hidden = false
   setText(find('h2', panel), `Entry ${formatCount(id)}`)
   setText(find('.error', panel), problem)
@@ -97,7 +99,7 @@ function createMetadata({ time, by, topic }) {
       ? createElement('a', { href: linkWithFilters([[name, value]]) }, escapeControls(value))
       : 'none'
   const facts = {
-    Time: `${formatTime(time)} ${formatOffset(time)}`,
+    Stored: `${formatTime(time)} ${formatOffset(time)}`,
     Author: link('by', by),
     Topic: link('topic', topic),
   }

@@ -1,8 +1,9 @@
 // The table of the Entries view.
 
 import { createElement, find, formatCount, formatOneLine } from './cluster.js'
-import { linkTo } from './address.js'
+import { linkTo, linkTogglingColumn } from './address.js'
 import { formatField } from './conditions.js'
+import { searchedFields } from './filters.js'
 import { fieldText, isValue, jsonTokens } from './json.js'
 import { formatTime, zoneName } from './times.js'
 
@@ -13,9 +14,9 @@ const SUMMARIZED_CHARS_MAX = 20_000 // Parsing a page of longer messages would b
 const body = find('#log tbody')
 let drawn = {}
 
-export const columnLabels = columns => [
+export const columnLabels = (columns, timeLabel = 'Time') => [
   'Id',
-  `Time (${zoneName()})`,
+  `${timeLabel} (${zoneName()})`,
   'Author',
   'Topic',
   ...columns,
@@ -23,13 +24,27 @@ export const columnLabels = columns => [
 ]
 export const formatRowTime = time => formatTime(time).slice(0, -4)
 
+/** Return the paths of the table's JSON columns: the searched fields, and then the chosen ones. */
+export const shownColumns = ({ filters, columns }) => [
+  ...new Set([...searchedFields(new URLSearchParams(filters)), ...columns]),
+]
+
 /** Draw `entries`. If it is the same array as last time, only its new entries are added. */
-export function drawTable(entries, { columns, id }) {
-  const labels = columnLabels(columns)
-  if (drawn.entries !== entries || drawn.labels !== labels.join()) {
+export function drawTable(entries, address) {
+  const { id } = address
+  const columns = shownColumns(address)
+  const labels = columnLabels(columns, 'Stored')
+  const renderKey = String([...labels, ...address.columns]) // The rows' links have the columns.
+  if (drawn.entries !== entries || drawn.renderKey !== renderKey) {
     if (drawn.entries !== entries) find('#log').scrollTop = 0
-    drawn = { entries, labels: labels.join() }
-    find('#log thead tr').replaceChildren(...labels.map(label => createElement('th', {}, label)))
+    drawn = { entries, renderKey }
+    const headers = labels.map(label => createElement('th', {}, formatOneLine(label)))
+    const searched = searchedFields(new URLSearchParams(address.filters))
+    columns.forEach((path, index) => {
+      if (!searched.includes(path))
+        headers.at(index - columns.length - 1).append(createRemoveButton(path))
+    })
+    find('#log thead tr').replaceChildren(...headers)
     body.replaceChildren()
   }
   body.append(...entries.slice(body.rows.length).map(entry => createRow(entry, columns)))
@@ -41,6 +56,13 @@ export function drawTable(entries, { columns, id }) {
     find('a', row).tabIndex = row === tabStop ? 0 : -1
   }
 }
+
+const createRemoveButton = path =>
+  createElement('button', {
+    title: 'Remove this column',
+    ariaLabel: `Remove the column ${path}`,
+    onclick: () => location.assign(linkTogglingColumn(path)),
+  })
 
 const rowOf = id => [...body.rows].find(row => row.entryId === id)
 
