@@ -274,11 +274,12 @@ class RangeReader:
             raise BackupGapError(f"{text} them when the backup last ran", None, run)
         time = run.verified.batches[0].time.decode()
         self._coverage.notes.add(f"the backup begins with entry {first_id} ({time})")
-        if listing.offsets_error or listing.lacks_offsets:
-            self._coverage.doubts.add(
-                f"{OFFSETS_FILE_NAME}, which records the log's start, is missing or corrupt, so "
-                f"the entries before {first_id} may have been lost"
-            )
+        record = f"{OFFSETS_FILE_NAME}, which records the log's start,"
+        risk = f"the entries before {first_id} may have been lost"
+        if listing.offsets_error:
+            raise BackupGapError(f"{record} is corrupt, so {risk}", None, run)
+        if listing.lacks_offsets:
+            self._coverage.doubts.add(f"{record} is missing, so {risk}")
 
     def _check_end(self, run: LoadedRun | None) -> None:
         last_id = run.ids.stop - 1 if run else 0

@@ -259,6 +259,14 @@ def test_lost_record_of_an_end_fails_like_verify_if_the_selection_reaches_it(buc
     assert outcome(get(30)) == (0, [30])
 
 
+def test_corrupt_record_of_the_start_is_damage_as_for_verify(bucket):
+    bucket.objects["consumers.json"] = b"x"
+    assert outcome(get()) == (0, ids(1, 60))
+    del bucket.objects[key_of(1)]
+    assert outcome(result := get()) == (invoke("verify", URL).exit_code, []) == (7, [])
+    assert [*map(outcome, run_suggestions(result))] == [(0, ids(11, 60))]
+
+
 def test_backup_without_any_segment_is_damaged(bucket):
     bucket.objects = {"marks": bucket.objects["marks"]}
     assert outcome(get()) == outcome(get("--last", 1)) == (7, [])
