@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from replog.cli.command_line import format_options
 from tests.cli.runner import COMMAND
 from tests.project.source import ROOT, SOURCE
 
@@ -21,7 +22,7 @@ COMMAND_PATTERN = re.compile(
 
 
 def messages(source: str) -> Iterator[str]:
-    """Yield the string literals, including docstrings, which hold the help texts."""
+    """Yield the string literals, including docstrings, and the commands that calls suggest."""
     nodes = list(ast.walk(ast.parse(source)))
     formatted = [node for node in nodes if isinstance(node, ast.JoinedStr)]
     parts = {part for node in formatted for part in node.values}
@@ -30,12 +31,21 @@ def messages(source: str) -> Iterator[str]:
     for node in nodes:
         if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in parts:
             yield node.value
+        elif isinstance(node, ast.Call):
+            yield from suggested_commands(node)
+
+
+def suggested_commands(call: ast.Call) -> Iterator[str]:
+    function, *arguments = (
+        call.args if ast.unparse(call.func) == "partial" else [call.func, *call.args]
+    )
+    if ast.unparse(function).endswith((".suggest", "endpoints.repeat", "shell_command")):
+        options = {one.arg: VALUE for one in call.keywords if one.arg not in {None, "at"}}
+        yield f"`replog {' '.join(map(render, arguments))}{format_options(**options)}`"
 
 
 def render(part: ast.expr) -> str:
-    if isinstance(part, ast.Constant):
-        return part.value
-    return "replog" if ast.unparse(part.value) == "program_name()" else VALUE
+    return part.value if isinstance(part, ast.Constant) else VALUE
 
 
 def mistakes(text: str) -> Iterator[str]:
@@ -64,7 +74,8 @@ def mistakes(text: str) -> Iterator[str]:
         "run `replog repair`",
         "restore it with: replog restore --form URL DIR",
         "    replog members delete URL",
-        *messages('f"see `{program_name()} get -z {entry_id}`"'),
+        *messages('f"see `replog get -z {entry_id}`"'),
+        next(messages('node.suggest("get", form=1)')),
     ],
 )
 def test_wrong_command_is_found(text):
@@ -73,7 +84,11 @@ def test_wrong_command_is_found(text):
 
 def test_commands_in_messages_and_help_texts_are_valid():
     sources = (path.read_text() for path in SOURCE.rglob("*.py"))
-    relevant = (source for source in sources if re.search(r"replog [a-z]|program_name", source))
+    relevant = (
+        source
+        for source in sources
+        if re.search(r"replog [a-z]|suggest|repeat|shell_command", source)
+    )
     texts = sorted({text for source in relevant for text in messages(source)})
     assert [mistake for text in texts for mistake in mistakes(text)] == []
 

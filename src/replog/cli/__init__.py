@@ -14,7 +14,8 @@ selection         the options that select entries, and the notes on an empty or 
 entry_printer     prints entries in each output format
 entry_csv         the CSV of `replog get`
 terminal          escapes control characters and masks credentials in all output
-connection_options  declares `--url` and `--config` for all commands
+connection        declares `--url` and `--config` for all commands
+command_line      formats suggested commands for a shell
 node_client       the endpoints that the user gave, and the Python client wrapped for commands
 node_reports      the types of the responses that only commands read
 node_finder       reaches the other nodes of a cluster

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from replog.backup.range_reader import TIME_MS_MAX, BackupGapError, Bounds
 from replog.backup.search import BackupQuery, BackupSearch
 from replog.backup.verification import list_directory
 from replog.cli.backup_location import is_bucket, open_view, parse_location
+from replog.cli.command_line import CommandBuilder
 from replog.cli.entry_printer import EntryPrinter
 from replog.cli.filters import to_field_conditions
-from replog.cli.output import ExitCode, fail, print_note, program_name
+from replog.cli.output import ExitCode, fail, print_note
 from replog.cli.selection import (
     ReadOptions,
-    format_filters,
     print_empty_period,
     print_no_match_hints,
 )
@@ -29,9 +29,16 @@ from replog.storage.reading.topic_index import MATCH_ALL_FILTER
 
 
 def print_from_backup(
-    location: str, entry_id: str | None, options: ReadOptions, printer: EntryPrinter
+    location: str,
+    entry_id: str | None,
+    options: ReadOptions,
+    printer: EntryPrinter,
+    repeat: CommandBuilder,
 ) -> None:
-    """Print the entry `entry_id`, or else those of `options`. Raises: CommandError, ReplogError."""
+    """Print the entry `entry_id`, or else those of `options`. Raises: CommandError, ReplogError.
+
+    `repeat` returns the user's command, with the options that it is given replaced.
+    """
 
     def show_progress(read_bytes: int, total_bytes: int) -> None:
         printer.show_progress(f"searched {read_bytes / 1e6:,.0f} of {total_bytes / 1e6:,.0f} MB")
@@ -45,7 +52,7 @@ def print_from_backup(
     search = BackupSearch(view, listing, query, show_progress)
     try:
         with printer:
-            for entries in _pages(search, location, options, printer):
+            for entries in _pages(search, location, options, printer, repeat):
                 printer.write(EntryPage(entries, query.log_id_prefix))
                 # With --last, a gap is reported after the entries, and may have shifted them.
                 if printer.is_full and options.last is None:
@@ -60,7 +67,7 @@ def print_from_backup(
     if printer.printed_count:
         return
     if options.is_period and not search.has_entries_in_period:
-        print_empty_period(options.since, options.until)
+        print_empty_period(repeat, options.since, options.until)
         return
     if query.topic != MATCH_ALL_FILTER:
         print_note("no matches: --topic needs the same letter case, and a final * for a prefix")
@@ -104,20 +111,23 @@ def _translate_read_errors(location: str) -> Iterator[None]:
 
 
 def _pages(
-    search: BackupSearch, location: str, options: ReadOptions, printer: EntryPrinter
+    search: BackupSearch,
+    location: str,
+    options: ReadOptions,
+    printer: EntryPrinter,
+    repeat: CommandBuilder,
 ) -> Iterator[list[Entry]]:
     """Translate the errors of the search, but not those of writing its pages."""
-    command = f"{program_name()} get --backup {shlex.quote(location)}"
     try:
         with _translate_read_errors(location):
             yield from search.pages()
     except BackupGapError as gap:
-        advice = _advice_after_gap(gap, command + printer.output_options, options, printer)
+        advice = _advice_after_gap(gap, partial(repeat, **printer.resume_options), options, printer)
         fail(f"{location}: {gap}. The output is incomplete. {advice}", ExitCode.VERIFICATION_FAILED)
     except ReplogError as error:
         if not printer.printed_count:
             raise
-        resume = f"{command} {printer.resume_options}{options.resume_options}"
+        resume = repeat(**printer.resume_options)
         fail(
             f"{error}. The output is incomplete. To continue, run:\n  {resume}",
             ExitCode.ENVIRONMENT,
@@ -125,17 +135,15 @@ def _pages(
 
 
 def _advice_after_gap(
-    gap: BackupGapError, command: str, options: ReadOptions, printer: EntryPrinter
+    gap: BackupGapError, resume: CommandBuilder, options: ReadOptions, printer: EntryPrinter
 ) -> str:
     if options.last is None and gap.next_id is not None:
-        command += f" --from {gap.next_id}{options.resume_options}"
-        return f"To continue after the damage, run:\n  {command}"
+        return f"To continue after the damage, run:\n  {resume(from_=gap.next_id)}"
     if options.last is None or (time := gap.previous_time) is None:
         return "There are no further intact entries to search"
     # The damage may begin in the millisecond of the last intact entry, so --until must exclude it.
-    command += format_filters(options.filters)
     return (
         "These commands print the last millisecond before the damage, and the earlier matches:\n"
-        f"  {command} --since {time}\n"
-        f"  {command} --until {time} --last {options.last - printer.printed_count}"
+        f"  {resume(from_=None, since=time)}\n"
+        f"  {resume(from_=None, until=time, last=options.last - printer.printed_count)}"
     )

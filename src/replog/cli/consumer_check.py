@@ -8,15 +8,13 @@ from enum import Enum, auto
 from time import monotonic
 
 import replog
+from replog.cli.command_line import format_options
 from replog.cli.filter_mistakes import find_mistakes
-from replog.cli.filters import format_conditions, print_mistakes
+from replog.cli.filters import print_mistakes
 from replog.cli.node_client import NodeClient
 from replog.cli.output import (
     CommandError,
     print_note,
-    program_name,
-    topic_option,
-    url_option,
 )
 from replog.client.clients import iterate_blocking
 from replog.core.text import printable
@@ -58,11 +56,11 @@ def check_filters(
     is_certain = outcome is _SearchOutcome.NO_MATCH
     # A job that waits for a rare event in a long log must not warn at every run.
     if stored is None or (is_certain and stored.lag) or find_mistakes(where).reasons:
-        filters = printable(topic_option(topic) + format_conditions(where))
+        filters = printable(format_options(topic=topic, where=where))
         print_note(
             f"replog: no {'entry' if is_certain else 'recent entry'} matches{filters}. The offset "
             "passes all other entries, so if you correct a filter, also run: "
-            f"{program_name()} consumers set {name} --from {first}{url_option(node.url)}"
+            + node.suggest("consumers", "set", name, from_=first)
         )
         print_mistakes(where)
 

@@ -5,23 +5,26 @@ from __future__ import annotations
 import os
 import shlex
 
+from replog.cli.node_client import Endpoints
 
-def curl_credentials(url: str) -> list[str]:
+
+def curl_credentials(endpoints: Endpoints, url: str) -> list[str]:
     """Return curl's options for the CA file and the token, quoted for a shell.
 
     They name the token's variable, so they are safe to print. They omit an inline CA.
     """
     words = []
-    ca = os.environ.get("REPLOG_CA") or os.environ.get("SSL_CERT_FILE")
-    if ca and url.startswith("https:") and not needs_inline_ca(url):
+    ca = endpoints.ca or os.environ.get("REPLOG_CA") or os.environ.get("SSL_CERT_FILE")
+    if ca and url.startswith("https:") and not needs_inline_ca(endpoints, url):
         words += ["--capath" if os.path.isdir(ca) else "--cacert", shlex.quote(ca)]
-    if os.environ.get("REPLOG_TOKEN"):
+    if endpoints.has_token:
         words += ["-u", '":$REPLOG_TOKEN"']
     return words
 
 
-def needs_inline_ca(url: str) -> bool:
+def needs_inline_ca(endpoints: Endpoints, url: str) -> bool:
     """Return whether REPLOG_CA contains the certificates for `url`. curl can only read a file."""
     from replog.client.connections import INLINE_CA_PREFIX
 
-    return url.startswith("https:") and os.environ.get("REPLOG_CA", "").startswith(INLINE_CA_PREFIX)
+    ca = endpoints.ca or os.environ.get("REPLOG_CA", "")
+    return url.startswith("https:") and ca.startswith(INLINE_CA_PREFIX)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from replog.cli.command_line import format_options
 from replog.cli.output import ExitCode, fail, print_note
 from replog.core.text import printable
 
@@ -56,14 +56,9 @@ def parse_conditions(where: list[str] | None, *, is_consumer: bool = False) -> l
     added = []
     for text in where:
         if choices := expand_list(text, where):
-            print_note(f'--where: reading "{text}" as{format_conditions(choices)}')
+            print_note(f'--where: reading "{text}" as{format_options(where=choices)}')
             added += choices
     return [*where, *added]
-
-
-def format_conditions(where: Sequence[str]) -> str:
-    """Return the conditions as options of a suggested command, each after a space."""
-    return "".join(f" --where {shlex.quote(text)}" for text in where)
 
 
 def print_mistakes(where: Sequence[str]) -> None:
@@ -76,7 +71,7 @@ def print_mistakes(where: Sequence[str]) -> None:
     for reason in mistakes.reasons:
         print_note(f"--where: {printable(reason)}")
     if mistakes.corrected:
-        print_note(f"you may have meant:{printable(format_conditions(mistakes.corrected))}")
+        print_note(f"you may have meant:{printable(format_options(where=mistakes.corrected))}")
 
 
 def to_field_conditions(where: list[str]) -> tuple[FieldCondition, ...]:

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-import shlex
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TypedDict
 
+from replog.cli.command_line import CommandBuilder, format_options, shell_command
 from replog.cli.filters import parse_conditions, print_mistakes, require_text
-from replog.cli.output import ExitCode, fail, parse_topic, print_note, program_name, topic_option
+from replog.cli.output import ExitCode, fail, parse_topic, print_note
 from replog.core.text import printable
 
+_READ_OPTIONS = {
+    "from_", "limit", "last", "since", "until", "topic", "by", "contains", "ignore_case", "where",
+    "time", "exact", "o", "column", "json",
+}  # fmt: skip
 _NO_MATCH_HINTS = {
     "--by": "needs a token's whole name, in the same letter case",
     "--contains": "needs one phrase without wildcards, and --ignore-case for any letter case",
@@ -47,12 +52,6 @@ def search_options(filters: Filters) -> list[tuple[str, str]]:
     return [(name, text) for name, text in options if text is not None]
 
 
-def format_filters(filters: Filters) -> str:
-    """Return the filters as command-line options, for a suggested command."""
-    options = "".join(f" {name} {shlex.quote(text)}" for name, text in search_options(filters))
-    return topic_option(filters["topic"]) + options + " --ignore-case" * filters["ignore_case"]
-
-
 @dataclass(frozen=True)
 class ReadOptions:
     """The range and filters of a `get` command."""
@@ -62,12 +61,6 @@ class ReadOptions:
     since: str | None
     until: str | None
     filters: Filters
-
-    @property
-    def resume_options(self) -> str:
-        """The options that still apply if the command continues with `--from`."""
-        until = f" --until {shlex.quote(self.until)}" if self.until else ""
-        return format_filters(self.filters) + until
 
     @property
     def is_period(self) -> bool:
@@ -81,20 +74,21 @@ def print_no_match_hints(filters: Filters) -> None:
     print_mistakes(filters["where"])
 
 
-def print_empty_period(since: str | None, until: str | None, topic: str | None = None) -> None:
+def print_empty_period(
+    suggest_get: CommandBuilder, since: str | None, until: str | None, topic: str | None = None
+) -> None:
     """Explain an empty period. Imported events were stored long after they happened."""
     of_topic = "" if topic in {None, "*"} else f' of the topic "{printable(topic or "")}"'
-    bounds = {">=": since, "<": until}
-    where = " ".join(f"--where 'FIELD{sign}{time}'" for sign, time in bounds.items() if time)
+    where = [f"FIELD{sign}{time}" for sign, time in {">=": since, "<": until}.items() if time]
+    command = suggest_get(from_=None, since=None, until=None) + format_options(where=where)
     print_note(
         f"found no entry{of_topic} that was stored in this period: --since and --until mean the "
-        f"time of storage. To search by the event's own time field, run `{program_name()} get` "
-        f"with these options instead: {where}"
+        f"time of storage. To search by the event's own time field, run: {command}"
     )
 
 
-def backup_search_advice() -> str:
-    """Return the sentence that follows a message about trimmed entries."""
-    return (
-        f"To search a backup for them, use `{program_name()} get --backup DIR|s3://BUCKET/PREFIX`"
-    )
+def backup_search_advice(options: Mapping[str, object]) -> str:
+    """Return the sentence that follows a message about trimmed entries, with the user's search."""
+    kept = {key: value for key, value in options.items() if key in _READ_OPTIONS}
+    command = shell_command("get", backup="LOCATION", **kept)
+    return f"To search a backup directory or bucket for them, use `{command}`"

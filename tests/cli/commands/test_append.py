@@ -232,7 +232,7 @@ def test_keyed_append_in_doubt_suggests_retrying_with_the_key(node, monkeypatch)
     result = node.run("append", "x", "--key", "k")
     assert (result.exit_code, result.stdout) == (5, "")
     assert result.stderr.endswith(
-        f'append it again with --key "k" --url {node.url}: it is stored only once\n'
+        "run the same command again: with its --key, the entry is stored only once\n"
     )
 
 
@@ -246,7 +246,7 @@ def test_persistent_internal_error_is_printed_after_the_retries(node, monkeypatc
     assert again.endswith("; retrying with the same key, so the entry is stored only once")
     assert message == (
         "replog: No quorum: Bring nodes back. (HTTP 500); the entry may or may not be stored; "
-        f'append it again with --key "k" --url {node.url}: it is stored only once'
+        "run the same command again: with its --key, the entry is stored only once"
     )
 
 

@@ -130,7 +130,7 @@ def test_follower_holds_back_retention_until_it_has_replaced_a_lost_segment(
 ):
     if is_idle:
         monkeypatch.setattr("replog.cli.backup_job.REOPEN_EVERY_S", 0)
-    backup = ContinuousBackup(partial(BackupJob, URL, "offsite", ""), Endpoints(url))
+    backup = ContinuousBackup(partial(BackupJob, URL, "offsite"), Endpoints(url))
     assert backup.run_round() is None
     delete(bucket, f"segments/{81:020}.ndjson")
     with Client(url) as client:

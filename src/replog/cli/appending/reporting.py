@@ -9,8 +9,6 @@ from replog.cli.output import (
     ExitCode,
     OutcomeUnknownError,
     print_pending_note,
-    program_name,
-    topic_option,
 )
 
 
@@ -45,9 +43,8 @@ def command_to_check_if_stored(node: NodeClient, topic: str | None, *, after: in
         topic: the entry's topic.
         after: the last id that is known to precede the entry; 0 if there is none.
     """
-    range_option = f" --from {after + 1}" if after else " --last 10"
-    options = f"{range_option}{topic_option(topic)} --url {node.url}"
-    return f"check before you append it again:\n  {program_name()} get{options}"
+    start = {"from_": after + 1} if after else {"last": 10}
+    return f"check before you append it again:\n  {node.suggest('get', **start, topic=topic)}"
 
 
 def result_as_json(

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import re
-import shlex
 import time
 from collections import Counter
 from typing import Final
 
+from replog.cli.node_client import Endpoints
 from replog.cli.output import (
     ProgressLine,
     format_count,
     format_duration,
     print_note,
-    program_name,
-    topic_option,
-    url_option,
 )
 from replog.core.text import printable
 from replog.importer.entries import EntryReader, NewEntry
@@ -88,7 +85,7 @@ class ImportPreview:
             print(f"  {text[:_SHOWN_CHARS_MAX]}{'…' if len(text) > _SHOWN_CHARS_MAX else ''}")
 
 
-def suggest_search(entry: NewEntry, url: str) -> str:
+def suggest_search(entry: NewEntry, endpoints: Endpoints) -> str:
     """Return a command that finds entries like `entry`, by a field with a word if it has one."""
     conditions = [
         f"{name}={value[1]}"
@@ -96,5 +93,4 @@ def suggest_search(entry: NewEntry, url: str) -> str:
         for name, raw in decode_fields(entry.message).items()
         if name.isidentifier() and (value := re.fullmatch(pattern, bytes(raw).decode()))
     ]
-    where = f" --where {shlex.quote(conditions[0])}" if conditions else ""
-    return f"{program_name()} get{topic_option(entry.topic)}{where} --last 5{url_option(url)}"
+    return endpoints.suggest("get", topic=entry.topic, where=conditions[:1], last=5)

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from replog.cli.output import program_name
+from replog.cli.command_line import program_name
 from replog.http.local_client import HOST
 
 

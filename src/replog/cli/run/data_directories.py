@@ -10,7 +10,8 @@ import shutil
 from collections.abc import Iterable, Mapping, Sequence
 from urllib.parse import urlsplit
 
-from replog.cli.output import ExitCode, fail, program_name
+from replog.cli.command_line import shell_command
+from replog.cli.output import ExitCode, fail
 from replog.cli.run.cluster_plan import PlannedNode, plan_nodes
 from replog.core.errors import DirectoryLockedError
 from replog.storage.files import PosixFilesystem
@@ -43,7 +44,8 @@ def fail_if_running(nodes: Sequence[PlannedNode], data_dir: str) -> None:
     else:
         text = (
             f"the cluster in {data_dir} is already running: stop it with Ctrl-C in its terminal, "
-            f"or start a second one: {program_name()} up --failover new --port PORT --data-dir DIR"
+            "or start a second one: "
+            + shell_command("up", failover="new", port="PORT", data_dir="DIR")
         )
     fail(text, ExitCode.ENVIRONMENT)
 

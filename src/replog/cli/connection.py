@@ -9,6 +9,7 @@ from typing import Annotated
 
 import typer
 
+from replog.cli.command_line import given_options
 from replog.cli.node_client import Endpoints
 from replog.cli.output import DEFAULT_URL
 
@@ -32,12 +33,7 @@ def _create_endpoints(
         typer.Option(metavar="FILE", help="Use the URL and token of the node with this file."),
     ] = None,
 ) -> Endpoints:
-    options = {}
-    for parameter in context.command.params:
-        source = context.get_parameter_source(name := parameter.name or "")
-        if parameter.param_type_name == "option" and source and source.name == "COMMANDLINE":
-            options[parameter.opts[0]] = context.params[name]
-    return Endpoints(url, config=config, options=options)
+    return Endpoints(url, config=config, options=given_options(context))
 
 
 _PARAMETERS = inspect.signature(_create_endpoints, eval_str=True).parameters

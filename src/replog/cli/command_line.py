@@ -1,0 +1,74 @@
+"""Formats suggested commands for a shell. For one that contacts a node, use `Endpoints.suggest`.
+
+Options are keyword arguments: `ignore_case` means `--ignore-case`, `from_` means `--from`, and `w`
+means `-w`.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sys
+from keyword import iskeyword
+from typing import Protocol
+
+import typer
+
+
+class CommandBuilder(Protocol):
+    """Returns one particular command, with these options added or replaced."""
+
+    def __call__(self, **changes: object) -> str: ...
+
+
+class Unquoted(str):
+    """An option's value that the shell should expand."""
+
+    __slots__ = ()
+
+
+def given_options(context: typer.Context) -> dict[str, object]:
+    """Return the parsed options that were on the command line, each named after its first flag."""
+    options = {}
+    for parameter in context.command.params:
+        source = context.get_parameter_source(name := parameter.name or "")
+        if parameter.param_type_name == "option" and source and source.name == "COMMANDLINE":
+            key = parameter.opts[0].lstrip("-").replace("-", "_")
+            options[f"{key}_" if iskeyword(key) else key] = context.params[name]
+    return options
+
+
+def format_options(**options: object) -> str:
+    """Return each option after a space. None and False omit it, and a list repeats it."""
+    text = ""
+    for key, values in options.items():
+        flag = ("-" if len(key) == 1 else "--") + key.rstrip("_").replace("_", "-")
+        for value in values if isinstance(values, list | tuple) else [values]:
+            if value is True:
+                text += f" {flag}"
+            elif value is not None and value is not False:
+                word = value if isinstance(value, Unquoted) else shlex.quote(str(value))
+                text += f" {flag} {word}"
+    return text
+
+
+def shell_command(name: str, /, *arguments: object, **options: object) -> str:
+    program, words = [program_name(), name], [*map(str, arguments)]
+    if any(word.startswith("-") and word != "-" for word in words):
+        return f"{shlex.join(program)}{format_options(**options)} -- {shlex.join(words)}"
+    return shlex.join(program + words) + format_options(**options)
+
+
+def program_name() -> str:
+    """Return the name or path by which suggested commands should call `replog`.
+
+    A clone's `.venv/bin/replog` may be on the PATH of only this shell.
+    """
+    invoked_path = os.path.abspath(sys.argv[0])
+    if os.path.basename(invoked_path) != "replog":
+        return "replog"
+    working_directory = os.getcwd() + os.sep
+    if invoked_path.startswith(working_directory):
+        return invoked_path.removeprefix(working_directory)
+    return "replog" if shutil.which("replog") is not None else invoked_path
