@@ -1,10 +1,13 @@
 """How an append waits when its token has reached the append limit."""
 
 import json
+import time
+from types import SimpleNamespace
 
+import httpx2
 import pytest
 
-from replog import InDoubtError, RateLimitedError
+from replog import Client, ClosedError, InDoubtError, RateLimitedError
 from replog.client.wire import PROBLEM_JSON, NodeResponse
 from tests.client.stepper import A, B, Pause, Stepper, fields, health
 
@@ -14,7 +17,7 @@ STORED = NodeResponse(
 
 
 def problem(name, status, after_s=0):
-    body = json.dumps({"type": f"/problems/{name}", "retryable": status == 429}).encode()
+    body = json.dumps({"type": f"/problems/{name}", "retryable": status in (429, 503)}).encode()
     return NodeResponse(
         A, status, {"content-type": PROBLEM_JSON, "retry-after": str(after_s)}, body
     )
@@ -58,9 +61,38 @@ def test_append_that_cannot_wait_fails_at_once(retry_for_s, timeout):
     assert (client.now, raised.value.problem.retry_after_s) == (0, 10)
 
 
-def test_refused_retry_leaves_the_append_in_doubt():
+def test_first_append_with_its_own_retry_time_survives_a_failover_during_the_wait():
+    client = Stepper(A, retry_for_s=0)
+    client.calls.nodes.last_appended_id = None
+    responses = [limited(20), problem("no-master", 503), STORED]
+    assert len(append(client, responses, retry_for=5)) == 3
+
+
+def test_closing_the_client_ends_the_wait(monkeypatch):
+    def respond(request):
+        if request.method == "GET":
+            return httpx2.Response(200, content=health(0).body)
+        response = limited(3600)
+        return httpx2.Response(429, headers=response.headers, content=response.body)
+
+    def close_while_sleeping(seconds):
+        pauses.append(seconds)
+        client.close()
+
+    pauses, client = [], Client(A, transport=httpx2.MockTransport(respond))
+    clock = SimpleNamespace(**vars(time) | {"sleep": close_while_sleeping})
+    monkeypatch.setattr("replog.client.connections.time", clock)
+    with pytest.raises(ClosedError):
+        client.append("x")
+    assert 0 < sum(pauses) <= 2
+
+
+@pytest.mark.parametrize(
+    "refusals", [[limited(10)], [limited(1), limited(10)], [limited(1), problem("too-large", 413)]]
+)
+def test_refused_retry_leaves_the_append_in_doubt(refusals):
     with pytest.raises(InDoubtError):
-        append(Stepper(A), [problem("no-answer", 502), limited(10)], timeout=5)
+        append(Stepper(A), [problem("no-answer", 502), *refusals], timeout=5)
 
 
 def test_append_with_its_own_retry_time_keeps_its_timeout_for_the_write_concern():
