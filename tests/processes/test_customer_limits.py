@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import signal
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -16,7 +17,7 @@ from tests.cli.runner import invoke
 from tests.http.raw import Connection, request_bytes
 from tests.support.cluster import MASTER, ProcessCluster, call
 from tests.support.joined_cluster import JoinedCluster
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.xdist_group("customer_limits")
 
@@ -106,6 +107,31 @@ def test_ingestion_counts_inflated_bytes_and_is_never_refused_halfway(cluster, a
     assert (len(acme.messages()), acme.metric("refused_ingest_requests_total")) == (25, dropped)
 
 
+@pytest.mark.parametrize(
+    ("path", "document"),
+    [("/logs?topic=", {"message": "x" * 3 * LIMIT}), ("/ingest/", [*["x"] * 30, "x" * 3 * LIMIT])],
+)
+def test_only_one_of_many_concurrent_requests_overdraws_the_limit(cluster, path, document):
+    acme = Customer(cluster, at_master=False)
+    headers = {"Authorization": f"Bearer {acme.token}", "Content-Type": "application/json"}
+    request = request_bytes("POST", path + acme.topic, json.dumps(document).encode(), headers)
+    with ExitStack() as stack:
+        connections = [stack.enter_context(acme.begin("GET", "/livez")) for _ in range(5)]
+        for connection in connections:
+            connection.read_response()
+            connection.send(request)
+        statuses = sorted(connection.read_response().status for connection in connections)
+    assert statuses == [200, 429, 429, 429, 429]
+    assert int(acme.append(1).headers["retry-after"]) < 180  # The bytes were counted only once.
+
+
+def test_refused_retry_of_a_stored_append_does_not_deny_that_it_is_stored(cluster):
+    acme = Customer(cluster)
+    first, retry = (acme.append(10 * LIMIT, key=acme.name) for _ in range(2))
+    assert (first.status, retry.status) == (200, 429)
+    assert "stored" not in retry.problem()["detail"]
+
+
 def test_empty_messages_count_with_what_they_take_on_disk(cluster):
     acme = Customer(cluster)
     before = acme.metric("appended_bytes_total")
@@ -151,6 +177,26 @@ def test_append_command_waits_also_for_its_first_batch(cluster):
     result = invoke("append", "-", "--topic", acme.topic, stdin="a\nb\n", env=acme.environment)
     assert (result.exit_code, acme.messages()[1:]) == (0, ["a", "b"])
     assert "rate-limited" in result.stderr
+
+
+@pytest.mark.slow
+def test_append_survives_the_loss_of_its_only_known_node_during_the_wait(cluster, monkeypatch):
+    monkeypatch.setattr("replog.client.backoff.RATE_LIMIT_PAUSE_S_MAX", 0.01)
+    acme = Customer(cluster)
+    acme.append(10 * LIMIT)
+
+    def kill_master(error):
+        if isinstance(error, RateLimitedError):
+            acme.node.end(signal.SIGKILL)
+
+    options = {"token": acme.token, "ca": cluster.ca_file, "on_retry": kill_master}
+    try:
+        with Client(acme.node.url, retry_for=0, **options) as client:  # The CLI's client does this.
+            client.append("a", topic=acme.topic, retry_for=DEADLINE_S)
+    finally:
+        acme.node.start()
+        cluster.wait_healthy()
+    assert acme.messages()[1:] == ["a"]
 
 
 @pytest.mark.slow

@@ -22,8 +22,8 @@ class AppendRequest(AppendCommand, frozen=True, gc=False):
     Attributes:
         timeout_s: 0 responds as soon as the master has stored the append. None waits forever.
         is_batch: The request was a batch, even of one entry, and gets a batch response.
-        is_ingested: The node has derived the keys from the request's content.
-        is_continuation: An earlier batch of the same ingestion request is already stored.
+        is_ingested: The node has derived the keys from the request's content, and has checked the
+            rate limit for the request as a whole.
         original: The batch as the client sent it, if encoding it again for the master could exceed
             a limit. A JSON message can double in size as a string, and conditions fill the query.
     """
@@ -31,7 +31,6 @@ class AppendRequest(AppendCommand, frozen=True, gc=False):
     timeout_s: float | None = None
     is_batch: bool = False
     is_ingested: bool = False
-    is_continuation: bool = False
     original: EncodedBatch | None = None
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from math import ceil, inf
 from typing import Final
@@ -46,9 +46,10 @@ class AppendRateLimit:
         now = self._clock()
         if (debt_s := self._full_at.get(name, -inf) - MINUTE_S - now) > 0:
             self._refused_at[name] = now
+            # This may be the retry of a stored append, so the text must not say "nothing stored".
             detail = (
                 f"The token {name} has reached its limit of {self._bytes_per_minute} bytes per "
-                f"minute. This request stored nothing. Send it again in {ceil(debt_s)} s."
+                f"minute. Send the request again in {ceil(debt_s)} s."
             )
             kind = replace(PROBLEMS[RATE_LIMITED], retry_after_s=ceil(debt_s))
             raise HttpError(ProblemDetails(kind, detail))
@@ -63,18 +64,29 @@ class AppendRateLimit:
 
         Counting only after the response would miss concurrent appends, and clients that leave.
         """
-        if (name := _limited_name(author)) is None:
+        if _limited_name(author) is None:
             return on_response
-        cost_s = MINUTE_S * stored_bytes(request) / self._bytes_per_minute
-        self._full_at[name] = max(self._full_at.get(name, -inf), self._clock()) + cost_s
+        size = stored_bytes(request)
+        self.reserve(author, size)
 
         def settle(response: CompleteResponse) -> None:
             may_be_stored = response.status in (200, 202, 500, 502)
             if not may_be_stored or REPLAYED_HEADER in response.headers:
-                self._full_at[name] -= cost_s
+                self.release(author, size)
             on_response(response)
 
         return settle
+
+    def reserve(self, author: TokenIdentity, size: int) -> None:
+        """Take `size` bytes from the budget, even if that overdraws it."""
+        if (name := _limited_name(author)) is not None:
+            cost_s = MINUTE_S * size / self._bytes_per_minute
+            self._full_at[name] = max(self._full_at.get(name, -inf), self._clock()) + cost_s
+
+    def release(self, author: TokenIdentity, size: int) -> None:
+        """Give back bytes that `reserve` has taken."""
+        if (name := _limited_name(author)) is not None:
+            self._full_at[name] -= MINUTE_S * size / self._bytes_per_minute
 
     def recently_refused(self) -> list[str]:
         since = self._clock() - REPORT_FOR_S
@@ -89,5 +101,9 @@ def _limited_name(author: TokenIdentity) -> str | None:
 def stored_bytes(request: AppendRequest) -> int:
     """Estimate what an append adds to the log, which for short messages is mostly metadata."""
     names = "".join(filter(None, (*request.keys, *set(request.topics))))
-    entries = sum(map(len, request.messages)) + _ENTRY_OVERHEAD_BYTES * len(request.messages)
-    return entries + len(names.encode()) + _TRAILER_BYTES
+    return batch_bytes(request.messages) + len(names.encode())
+
+
+def batch_bytes(messages: Sequence[bytes]) -> int:
+    """Estimate what a batch adds to the log, apart from its keys and topics."""
+    return sum(map(len, messages)) + _ENTRY_OVERHEAD_BYTES * len(messages) + _TRAILER_BYTES

@@ -12,7 +12,7 @@ import logging
 import re
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -50,6 +50,7 @@ from replog.http.responses import (
 )
 from replog.http.routes.append.append_request import AppendRequest, expand_batch_key
 from replog.http.routes.append.options import TOPIC_PARAMETER
+from replog.http.routes.append.rate_limit import batch_bytes
 from replog.http.routes.append.route import AppendInProgress, AppendRoute, ResponseCallback
 from replog.http.routes.ingest.body import (
     Delivery,
@@ -247,6 +248,7 @@ class IngestRoute:
             delivery = _parse_delivery(head.raw_path, head.query, head.fields)
             if delivery.encoding != "identity":
                 return None
+            self._appends.check_rate(head.fields)
             batches = self._parse_inline(body, delivery)
             if batches and len(batches) == 1 and not (batch := batches[0]).truncated:
                 progress = _IngestProgress(delivery)
@@ -298,35 +300,52 @@ class IngestRoute:
         if not author.allows(Right.APPEND, delivery.topic):
             raise missing_role_error(author, Right.APPEND)
         batches = await self._read_batches(receive, delivery)
+        # This is the last check, so that a request is never refused halfway.
+        self._appends.check_rate(delivery.fields)
+        self._reserve(batches, author)
         progress = _IngestProgress(delivery)
         try:
             while batches:
                 batch = batches.popleft()
-                # The limit on waiting appends now covers the batch, so it leaves the body budget.
-                self._appends.body_budget.release(batch.size)
+                self._release([batch], author)  # The limits count it as an append from here on.
                 response = await self._append(batch, progress, author)
                 if limit := _exceeded_limit(response):
                     parts = shrink_batch(batch, delivery, limit)
-                    self._appends.body_budget.reserve(sum(part.size for part in parts))
+                    self._reserve(parts, author)
                     batches.extendleft(reversed(parts))
                 elif (failure := progress.add(batch, response)) is not None:
                     return failure
         finally:
-            self._appends.body_budget.release(sum(batch.size for batch in batches))
+            self._release(batches, author)
             self.truncated_records += progress.truncated
             self.malformed_records += progress.malformed + progress.rejected
             if warning := progress.warning():
                 log.warning("ingestion into topic %s: %s", delivery.topic, warning)
         return progress.success_response()
 
+    def _reserve(self, batches: Sequence[IngestBatch], author: TokenIdentity) -> None:
+        """Count batches that wait for their turn. Raises: HttpError: overloaded.
+
+        If the rate limit saw only the first batch of each request, many concurrent requests could
+        overdraw it.
+        """
+        self._appends.body_budget.reserve(sum(batch.size for batch in batches))
+        if (rate_limit := self._appends.rate_limit) is not None:
+            rate_limit.reserve(author, sum(batch_bytes(batch.messages) for batch in batches))
+
+    def _release(self, batches: Sequence[IngestBatch], author: TokenIdentity) -> None:
+        self._appends.body_budget.release(sum(batch.size for batch in batches))
+        if (rate_limit := self._appends.rate_limit) is not None:
+            rate_limit.release(author, sum(batch_bytes(batch.messages) for batch in batches))
+
     async def _read_batches(self, receive: Receive, delivery: Delivery) -> deque[IngestBatch]:
-        """Read and parse the body. The caller must release each batch from the body budget."""
+        """Read and parse the body. A token that is over its limit stays out of the parsers."""
         budget, size_max = self._appends.body_budget, self._limits.batch_body_bytes_max
         body = await read_body(receive, delivery.fields, size_max, budget=budget, is_text=False)
         if delivery.encoding != "identity":
             size = len(body)
             try:
-                self._appends.check_rate_before_parsing(delivery.fields)
+                self._appends.check_rate(delivery.fields)
                 body = await self._parser_for(body).run(
                     partial(inflate, body, delivery.encoding, size_max)
                 )
@@ -334,14 +353,13 @@ class IngestRoute:
                 budget.release(size)
             budget.reserve(len(body))
         try:
-            self._appends.check_rate_before_parsing(delivery.fields)
+            self._appends.check_rate(delivery.fields)
             if (batches := self._parse_inline(body, delivery)) is None:
                 batches = await self._parser_for(body).run(
                     partial(parse_batches, body, delivery, self._limits)
                 )
         finally:
             budget.release(len(body))
-        budget.reserve(sum(batch.size for batch in batches))
         return deque(batches)
 
     def _parser_for(self, body: bytes) -> ParserThread:
@@ -392,7 +410,6 @@ class IngestRoute:
             # One record may exceed the limit of a batch. The master then accepts it only alone.
             is_batch=count > 1 or size <= self._limits.batch_body_bytes_max,
             is_ingested=True,
-            is_continuation=progress.count > 0,
             topics=(progress.delivery.topic,) * count,
         )
         if not progress.is_pending:
