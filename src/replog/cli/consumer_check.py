@@ -12,10 +12,7 @@ from replog.cli.command_line import format_options
 from replog.cli.filter_mistakes import find_mistakes
 from replog.cli.filters import print_mistakes
 from replog.cli.node_client import NodeClient
-from replog.cli.output import (
-    CommandError,
-    print_note,
-)
+from replog.cli.output import CommandError, print_note
 from replog.client.clients import iterate_blocking
 from replog.core.text import printable
 

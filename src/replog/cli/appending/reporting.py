@@ -4,12 +4,7 @@ from __future__ import annotations
 
 import replog
 from replog.cli.node_client import NodeClient
-from replog.cli.output import (
-    CommandError,
-    ExitCode,
-    OutcomeUnknownError,
-    print_pending_note,
-)
+from replog.cli.output import CommandError, ExitCode, OutcomeUnknownError, print_pending_note
 
 
 def append_error(node: NodeClient, error: replog.ClientError, *, outcome_text: str) -> CommandError:
