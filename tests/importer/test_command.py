@@ -137,6 +137,15 @@ def test_refused_first_request_leaves_no_import_unless_it_was_sent_before(import
     assert importer.stored() == events(0, 35)
 
 
+def test_refused_resume_keeps_records_that_were_never_sent(importer):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(OutboxTable, "claim", lambda *_: signal.raise_signal(signal.SIGTERM))
+        importer.run("-", stdin="\n".join(events(0, 3)), code=143)
+    importer.run("--resume", "-w", "5", code=1)
+    importer.run("--resume")
+    assert importer.stored() == events(0, 3)
+
+
 def test_pipe_is_recognised_by_its_content_and_refused_if_it_has_grown_or_is_empty(importer):
     for start, stop, code in [(1, 3, 0), (1, 3, 0), (1, 4, 2), (0, 3, 2), (0, 0, 2), (3, 5, 0)]:
         importer.run("-", stdin="\n".join(events(start, stop)), code=code)
