@@ -42,3 +42,8 @@ def test_empty_search_of_a_period_with_entries_blames_the_filter(node):
     node.responses[1] = ScriptedResponse(b'{"id":1,"message":"a"}\n', committed=1)
     [hint] = node.run("get", "--since", "2015-01-01", "--where", "a=1").output.splitlines()
     assert hint.startswith("no matches: --where")
+
+
+def test_period_that_ends_at_its_start_does_not_blame_the_time_of_storage(node):
+    [hint] = node.run("get", "--since", "2015-01-01", "--until", "2015-01-01").output.splitlines()
+    assert "--until is exclusive" in hint

@@ -58,19 +58,21 @@ def print_from_backup(
                 if printer.is_full and options.last is None:
                     break
             if search.coverage.doubts:
-                fail("; ".join(sorted(search.coverage.doubts)), ExitCode.ENVIRONMENT)
+                advice = "The next run of the backup replaces lost files that the cluster still has"
+                fail(f"the output may be incomplete. {advice}", ExitCode.ENVIRONMENT)
             if entry_id is not None and not printer.printed_count:
                 fail(f"there is no entry {entry_id} in {location}", ExitCode.NOT_FOUND)
     finally:
-        for note in sorted(search.coverage.notes):
+        for note in sorted(search.coverage.notes) + sorted(search.coverage.doubts):
             print_note(note)
     if printer.printed_count:
         return
-    if options.is_period and not search.has_entries_in_period:
-        print_empty_period(repeat, options.since, options.until)
-        return
-    if query.topic != MATCH_ALL_FILTER:
-        print_note("no matches: --topic needs the same letter case, and a final * for a prefix")
+    if not search.has_entries_in_period:
+        if query.topic != MATCH_ALL_FILTER:
+            print_note("no matches: --topic needs the same letter case, and a final * for a prefix")
+        if options.is_period:
+            print_empty_period(repeat, options.since, options.until, query.topic)
+            return
     print_no_match_hints(options.filters)
 
 

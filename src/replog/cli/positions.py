@@ -71,11 +71,16 @@ class Period:
 
 def parse_period(since: str | None, until: str | None) -> Period:
     """Convert ages to times, and warn if the period is empty. Raises: CommandError."""
-    start = None if since is None else parse_time_option("--since", since)
-    end = None if until is None else parse_time_option("--until", until)
-    if start is not None and end is not None and (end <= start or since == until):
+    if is_empty_period(since, until):
         print_note("the period is empty: --until is exclusive, and must be later than --since")
     return Period(since and _resolve_age(since), until and _resolve_age(until))
+
+
+def is_empty_period(since: str | None, until: str | None) -> bool:
+    """Return whether no time lies between the bounds. Raises: CommandError."""
+    start = None if since is None else parse_time_option("--since", since)
+    end = None if until is None else parse_time_option("--until", until)
+    return start is not None and end is not None and (end <= start or since == until)
 
 
 def _resolve_age(text: str) -> str:

@@ -9,6 +9,7 @@ from typing import TypedDict
 from replog.cli.command_line import CommandBuilder, format_options, shell_command
 from replog.cli.filters import parse_conditions, print_mistakes, require_text
 from replog.cli.output import ExitCode, fail, parse_topic, print_note
+from replog.cli.positions import is_empty_period
 from replog.core.text import printable
 
 _READ_OPTIONS = {
@@ -78,6 +79,8 @@ def print_empty_period(
     suggest_get: CommandBuilder, since: str | None, until: str | None, topic: str | None = None
 ) -> None:
     """Explain an empty period. Imported events were stored long after they happened."""
+    if is_empty_period(since, until):
+        return  # `parse_period` has named the real cause.
     of_topic = "" if topic in {None, "*"} else f' of the topic "{printable(topic or "")}"'
     where = [f"FIELD{sign}{time}" for sign, time in {">=": since, "<": until}.items() if time]
     command = suggest_get(from_=None, since=None, until=None) + format_options(where=where)

@@ -267,6 +267,12 @@ def test_corrupt_record_of_the_start_is_damage_as_for_verify(bucket):
     assert [*map(outcome, run_suggestions(result))] == [(0, ids(11, 60))]
 
 
+def test_later_damage_does_not_hide_that_the_start_may_be_lost(bucket):
+    del bucket.objects[key_of(1)], bucket.objects["consumers.json"], bucket.objects[key_of(31)]
+    assert outcome(result := get()) == (7, ids(11, 30))
+    assert "before 11 may have been lost" in result.stderr
+
+
 def test_backup_without_any_segment_is_damaged(bucket):
     bucket.objects = {"marks": bucket.objects["marks"]}
     assert outcome(get()) == outcome(get("--last", 1)) == (7, [])
@@ -377,6 +383,13 @@ def test_files_of_every_release_can_be_searched(path):
 def test_empty_result_blames_the_period_only_if_it_has_no_entries(bucket):
     assert "time of storage" in get("--until", "2015-01-01", "--where", "n=0").stderr
     assert "no matches: --where" in get("--since", "2015-01-01", "--where", "n=0").stderr
+
+
+def test_empty_result_blames_the_topic_and_period_only_if_they_have_no_entries(bucket):
+    options = ["--since", "2015-01-01", "--where", "n=0", "--topic"]
+    for hint in ("time of storage", "no matches: --topic"):
+        assert hint in get(*options, "imported").stderr
+        assert hint not in get(*options, "order-1").stderr
 
 
 def test_url_is_refused_as_an_option_and_ignored_in_the_environment(bucket, node):
