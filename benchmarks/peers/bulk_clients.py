@@ -141,8 +141,17 @@ async def _jetstream_ordered_consumer(client, count):
 def _valkey(port):
     import hiredis  # noqa: F401 - without it, `redis` would silently use its slow parser
     import redis
+    from redis.backoff import NoBackoff
+    from redis.retry import Retry
 
-    with redis.Redis(HOST, port, decode_responses=True, socket_timeout=_TIMEOUT_S) as client:
+    with redis.Redis(
+        HOST,
+        port,
+        decode_responses=True,
+        socket_timeout=_TIMEOUT_S,
+        retry=Retry(NoBackoff(), 0),  # A repeated pipeline would store its entries twice.
+        max_connections=1,  # WAITAOF covers only the writes of its own connection.
+    ) as client:
         client.ping()
         yield client
 
@@ -154,8 +163,10 @@ def _valkey_pipeline(client, messages):
         for message in batch:
             pipeline.xadd("log", {"m": message})
         pipeline.wait(1, 0)  # without it, WAITAOF can take a second
-        pipeline.waitaof(1, 1, 0)
-        *ids, _, (local, replicas) = pipeline.execute()
+        *ids, _ = pipeline.execute()
+        # WAIT must end the pipeline. If Valkey 9.1 has read only a part of the next command when
+        # WAIT blocks, it leaves that command unanswered.
+        local, replicas = client.waitaof(1, 1, 0)
         stored += len(ids) if local and replicas else 0
     return stored
 
