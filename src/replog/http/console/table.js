@@ -24,10 +24,11 @@ export const columnLabels = (columns, timeLabel = 'Time') => [
 ]
 export const formatRowTime = time => formatTime(time).slice(0, -4)
 
-/** Return the paths of the table's JSON columns: the searched fields, and then the chosen ones. */
-export const shownColumns = ({ filters, columns }) => [
-  ...new Set([...searchedFields(new URLSearchParams(filters)), ...columns]),
-]
+/** Return the paths of the table's JSON columns: the chosen ones, after any other searched fields. */
+export function shownColumns({ filters, columns }) {
+  const searched = searchedFields(new URLSearchParams(filters))
+  return [...new Set([...searched.filter(path => !columns.includes(path)), ...columns])]
+}
 
 /** Draw `entries`. If it is the same array as last time, only its new entries are added. */
 export function drawTable(entries, address) {
