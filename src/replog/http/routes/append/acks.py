@@ -218,9 +218,11 @@ class AcksRoute:
         The key is read from the log, so this works however long ago the append was.
         """
         if not await self._node.reader.has_key(entry_id, key, key_scope):
+            # The text depends only on the token, or it would confirm another customer's key.
+            where = "" if "" in key_scope else " in a topic to which this token may append"
             detail = (
-                f"Entry {entry_id} does not have this idempotency key. If an append with the key "
-                "got this id, the log has lost it: append it again with the same key."
+                f"Entry {entry_id} does not have this idempotency key{where}. If your append with "
+                "the key got this id, the log has lost it: append it again with the same key."
             )
             raise HttpError(self._refusal_problem(Refused(RefusalReason.UNKNOWN_ID, detail)))
 
