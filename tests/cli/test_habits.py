@@ -34,6 +34,19 @@ def test_get_of_a_missing_entry_exits_3_without_output(node, status, problem):
     assert (result.exit_code, result.stdout) == (3, "")
 
 
+@pytest.mark.parametrize(
+    ("status", "problem", "command"),
+    [
+        (404, "unknown-id", "tail --from 3 --limit 1 -o raw"),
+        (410, "trimmed", "get --backup LOCATION --from 3 --limit 1 --exact"),
+    ],
+)
+def test_suggestion_for_a_missing_entry_prints_only_its_message(node, status, problem, command):
+    body = json.dumps({"type": f"/problems/{problem}", "detail": "It is missing.", "first": 9})
+    node.responses = [ScriptedResponse(body.encode(), status=status)]
+    assert command in node.run("get", "3", "--exact").stderr
+
+
 @pytest.mark.parametrize(("last_id", "end"), [(7, "ends at entry 7"), (0, "is empty")])
 def test_get_beyond_the_end_names_the_end_and_a_command_that_waits(node, last_id, end):
     problem = {"type": "/problems/unknown-id", "detail": "Give min_id=99.", "committed": last_id}

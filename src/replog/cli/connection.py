@@ -11,7 +11,10 @@ import typer
 
 from replog.cli.command_line import given_options
 from replog.cli.node_client import Endpoints
-from replog.cli.output import DEFAULT_URL
+from replog.cli.output import DEFAULT_URL, ExitCode, fail, print_note
+
+_COMMANDS_THAT_PREFER_CONFIG = {"doctor", "members", "tokens"}
+"""Released versions of these accept both options, so scripts may rely on that."""
 
 
 def _create_endpoints(
@@ -33,7 +36,13 @@ def _create_endpoints(
         typer.Option(metavar="FILE", help="Use the URL and token of the node with this file."),
     ] = None,
 ) -> Endpoints:
-    return Endpoints(url, config=config, options=given_options(context))
+    options = given_options(context)
+    if config is not None and "url" in options:
+        # They may name different clusters, and a command such as `trim` cannot be undone.
+        if context.command.name not in _COMMANDS_THAT_PREFER_CONFIG:
+            fail("use only one of --url and --config", ExitCode.USAGE)
+        print_note("--url is ignored, because --config selects the node")
+    return Endpoints(url, config=config, options=options)
 
 
 _PARAMETERS = inspect.signature(_create_endpoints, eval_str=True).parameters
