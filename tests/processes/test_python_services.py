@@ -16,8 +16,11 @@ from tests.client.manual import snippets_of
 from tests.project.source import ROOT
 from tests.support.certificates import Authority
 from tests.support.cluster import ProcessCluster, call, clean_environment, responds
+from tests.support.tools import needs
 from tests.support.variants import slow_except
 from tests.support.waiting import DEADLINE_S, wait_until
+
+pytestmark = needs("openssl")
 
 GUIDE = (ROOT / "docs/guides/python-services.md").read_text()
 PAGES = list(range(20))
