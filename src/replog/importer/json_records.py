@@ -243,14 +243,18 @@ class JsonRecords:
 
     def _refuse_ambiguous(self, records: Iterator[SourceRecord]) -> Iterator[SourceRecord]:
         """Refuse a file if all its backslashes are doubled, or all its records wrap an array."""
-        doubled_line, may_be_doubled = None, self._scanner.peek() == "{"
+        starts_with_object = self._scanner.peek() == "{"
+        doubled_line, may_be_doubled = None, starts_with_object
         split_advice, may_be_wrapped = None, self._options.split is None
-        for record in records:
+        for index, record in enumerate(records):
             if may_be_doubled and b"\\" in record.message:
                 may_be_doubled = _has_doubled_backslashes(record.message.decode())
                 doubled_line = doubled_line or record.line
             if may_be_wrapped:
-                split_advice = advise_splitting(record.message)
+                # Several records with further fields are events, such as orders with their items.
+                is_document = index == 0 and starts_with_object
+                is_event = not is_document and len(decode_fields(record.message)) > 1
+                split_advice = None if is_event else advise_splitting(record.message)
                 may_be_wrapped = split_advice is not None
             yield record
         if may_be_doubled and doubled_line is not None:
