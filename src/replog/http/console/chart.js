@@ -14,7 +14,7 @@ const plot = find('#bars')
 const tooltip = find('#tooltip')
 let bars = []
 /** The indexes of the bars at which the selection began and ends, or null. */
-let selection = null
+let barSelection = null
 let isDragging = false
 
 export const fittingBarCount = () => Math.min(BARS_MAX, Math.floor(innerWidth / BAR_WIDTH_MIN))
@@ -24,7 +24,7 @@ const percent = share => `${100 * share}%`
 
 /** Draw the bars of a `Histogram`, or `placeholder` if there are none. */
 export function drawBars(latest, placeholder) {
-  if (latest.length !== bars.length) selection = null
+  if (latest.length !== bars.length) barSelection = null
   bars = latest
   const top = axisTop(Math.max(1, ...bars.map(bar => bar.count)))
   plot.replaceChildren(...bars.map((bar, index) => createBar(bar, index, top)))
@@ -74,17 +74,17 @@ function drawTimeAxis() {
 }
 
 function selectedBars() {
-  if (!selection) return []
-  const { anchor, head } = selection
+  if (!barSelection) return []
+  const { anchor, head } = barSelection
   return bars.slice(Math.min(anchor, head), Math.max(anchor, head) + 1)
 }
 
 function drawSelection() {
   const chosen = selectedBars()
   bars.forEach((bar, index) => (plot.children[index].ariaSelected = chosen.includes(bar)))
-  tooltip.hidden = !selection
-  if (!selection) return plot.removeAttribute('aria-activedescendant')
-  plot.setAttribute('aria-activedescendant', `bar-${selection.head}`)
+  tooltip.hidden = !barSelection
+  if (!barSelection) return plot.removeAttribute('aria-activedescendant')
+  plot.setAttribute('aria-activedescendant', `bar-${barSelection.head}`)
   const [period, count] = describeBars(chosen)
   tooltip.replaceChildren(createElement('b', {}, count), period)
   const centre = plot.clientWidth * shareAt((chosen[0].start + chosen.at(-1).end) / 2)
@@ -95,12 +95,12 @@ function drawSelection() {
 function select(index, isExtending) {
   if (!bars.length) return
   const head = Math.max(0, Math.min(bars.length - 1, index))
-  selection = { head, anchor: isExtending && selection ? selection.anchor : head }
+  barSelection = { head, anchor: isExtending && barSelection ? barSelection.anchor : head }
   drawSelection()
 }
 
 function clearSelection() {
-  selection = null
+  barSelection = null
   isDragging = false
   drawSelection()
 }
@@ -139,8 +139,8 @@ plot.onpointerleave = plot.onpointercancel = plot.onblur = clearSelection
 plot.onkeydown = event => {
   if (event.altKey || event.ctrlKey || event.metaKey) return
   const index = {
-    ArrowLeft: (selection?.head ?? bars.length) - 1,
-    ArrowRight: (selection?.head ?? -1) + 1,
+    ArrowLeft: (barSelection?.head ?? bars.length) - 1,
+    ArrowRight: (barSelection?.head ?? -1) + 1,
     Home: 0,
     End: bars.length - 1,
   }[event.key]

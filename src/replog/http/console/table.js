@@ -7,7 +7,7 @@ import { searchedFields } from './filters.js'
 import { fieldText, isValue, jsonTokens } from './json.js'
 import { formatTime, zoneName } from './times.js'
 
-const CELL_CHARS_MAX = 500
+const SHOWN_CELL_CHARS_MAX = 500
 const CELL_FIELDS_MAX = 16
 const SUMMARIZED_CHARS_MAX = 20_000 // Parsing a page of longer messages would block the browser.
 
@@ -75,7 +75,7 @@ function createRow({ id, time, by = '', topic = '', message }, columns) {
     columns.length || message.length <= SUMMARIZED_CHARS_MAX ? jsonTokens(message) : null
   const fields = tokens?.filter(token => isValue(token) && !columns.includes(token.path))
   const cell = (className, text) =>
-    createElement('td', { className }, formatOneLine(text.slice(0, CELL_CHARS_MAX)))
+    createElement('td', { className }, formatOneLine(text.slice(0, SHOWN_CELL_CHARS_MAX)))
   return createElement(
     'tr',
     { className: 'row', entryId: id },
