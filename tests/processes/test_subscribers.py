@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import signal
 import subprocess
 import sys
@@ -67,7 +68,8 @@ def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(
 @pytest.mark.slow
 def test_stop_sends_bye_to_more_subscribers_than_the_soft_file_limit(tmp_path: Path) -> None:
     [port] = free_ports(1)
-    command = f"ulimit -S -n 128 && exec {sys.executable} -m replog serve --role master"
+    python = shlex.quote(sys.executable)
+    command = f"ulimit -S -n 128 && exec {python} -m replog serve --role master"
     node = subprocess.Popen(
         ["/bin/sh", "-c", f"{command} --port {port} --data-dir {tmp_path}/d"],
         stdout=subprocess.DEVNULL,

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 from pathlib import Path
+
+import pytest
+
+from tests.support.tools import REQUIRE_TOOLS
 
 EC = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
 
@@ -12,6 +17,8 @@ class Authority:
     """A certificate authority for one test. Clients trust `file`."""
 
     def __init__(self, directory: Path) -> None:
+        if not REQUIRE_TOOLS and shutil.which("openssl") is None:
+            pytest.skip("needs openssl")
         directory.mkdir(exist_ok=True)
         self.directory = directory
         self.file = directory / "ca.pem"
