@@ -398,6 +398,12 @@ def test_url_is_refused_as_an_option_and_ignored_in_the_environment(bucket, node
     assert node.requests == []
 
 
+def test_parent_of_a_backup_gets_a_suggestion_that_can_be_searched(tmp_path):
+    HISTORY.write(tmp_path / "backup")
+    [suggested] = re.findall(r"did you mean (.*) \?", get(backup=tmp_path).stderr)
+    assert outcome(get(1, backup=suggested)) == (0, [1])
+
+
 def test_bad_input_is_refused_before_any_output(bucket, tmp_path):
     assert (get("--where", "$.n=1").exit_code, bucket.requests) == (2, [])
     for location, code in {"": 2, "gs://logs": 2, tmp_path / "absent": 1, __file__: 1}.items():

@@ -353,7 +353,8 @@ def test_comparison_finds_the_offset_of_a_changed_byte(tmp_path):
 
 def test_parent_of_data_directories_gets_a_suggestion(tmp_path):
     make_data_dir(tmp_path / "data" / "master")
-    with pytest.raises(StorageError, match=r"did you mean .*data/\* \?"):
+    make_data_dir(tmp_path / "data" / "secondary")
+    with pytest.raises(StorageError, match=r"data/master \? .*`replog verify .*data'?/\*`"):
         verify_directory(str(tmp_path / "data"))
     with pytest.raises(StorageError) as raised:
         verify_directory(str(tmp_path / "data" / "master" / "segments"))
