@@ -269,4 +269,6 @@ def test_leak_of_consumers_stops_neither_a_backup_nor_a_neighbour(cluster, tmp_p
     assert (create(acme, [-1]), create(globex, [-2])) == ({409}, {200})
     backup = cluster.run("backup", tmp_path / "backup", "--track", "offsite")
     assert backup.returncode == 0, backup.stderr
-    assert f"the token {acme.name} has {CONSUMERS_MAX}" in cluster.run("doctor").stdout
+    report = cluster.run("doctor").stdout
+    assert f"the token {acme.name} has {CONSUMERS_MAX}" in report
+    assert "`replog consumers --url https://" in report
