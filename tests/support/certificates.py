@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -17,7 +18,10 @@ class Authority:
     """A certificate authority for one test. Clients trust `file`."""
 
     def __init__(self, directory: Path) -> None:
-        if not REQUIRE_TOOLS and shutil.which("openssl") is None:
+        if shutil.which("openssl") is None:
+            # The benchmarks and the reliability runs use this class outside pytest.
+            if REQUIRE_TOOLS or "PYTEST_CURRENT_TEST" not in os.environ:
+                raise FileNotFoundError("install openssl, which creates the TLS certificates")
             pytest.skip("needs openssl")
         directory.mkdir(exist_ok=True)
         self.directory = directory
