@@ -31,6 +31,7 @@ def cluster(tmp_path_factory):
     for node in cluster.node.values():
         node.options = ("--append-bytes-per-minute", str(LIMIT), "--followers-max", str(SLOTS))
         node.options += ("--batch-entries-max", "10")
+        node.options += ("--election-timeout", "30")  # A stall must not move the master.
     with cluster:
         yield cluster
 
