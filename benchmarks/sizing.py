@@ -34,6 +34,8 @@ from tests.support.waiting import wait_until
 
 MILLIONS_PER_DAY = (1, 10, 100)
 PEAK_CLIENTS = (1, 32, 256)
+APPENDS_MIN = 2000
+"""A steady load lasts until it has this many appends, so that one stall does not decide the p99."""
 DEADLINE_S = 3600.0
 _DAY_S = 86_400
 
@@ -158,12 +160,19 @@ async def append_steadily(
     return result
 
 
+def idle_cores(pids: list[int], seconds: float) -> float:
+    before_s = sum(cpu_s(pids).values())
+    time.sleep(seconds)
+    return (sum(cpu_s(pids).values()) - before_s) / seconds
+
+
 def load_table(cluster: JoinedCluster, seconds: float) -> str:
     master, pids = cluster.current_master(), [node.pid for node in cluster.node.values()]
     token = cluster.create_token("shop", "append")["REPLOG_TOKEN"]
     next_request = application_requests(token).__next__
 
-    def steady(**options):
+    def steady(*, per_second: float, seconds: float, **options):
+        options |= {"per_second": per_second, "seconds": max(seconds, APPENDS_MIN / per_second)}
         return append_steadily(cluster, master, next_request, **options)
 
     def peak(**options):
@@ -188,8 +197,9 @@ def load_table(cluster: JoinedCluster, seconds: float) -> str:
             two_digits((_log_bytes(master) - bytes_before) / 1e9 * _DAY_S / result.elapsed_s),
         ]
 
-    row("warm-up", peak, clients=4)
-    rows = [
+    uvloop.run(peak(clients=4, seconds=seconds / 10))  # This warms up the nodes.
+    rows = [["Idle", "0", two_digits(idle_cores(pids, seconds)), "-", "0"]]
+    rows += [
         row(f"{n} million a day", steady, per_second=n * 1e6 / _DAY_S) for n in MILLIONS_PER_DAY
     ]
     rows += [row(f"Peak, {count} in flight", peak, clients=count) for count in PEAK_CLIENTS]
@@ -200,7 +210,7 @@ def load_table(cluster: JoinedCluster, seconds: float) -> str:
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.sizing", description=__doc__)
     parser.add_argument("--entries", type=int, default=1_000_000, help="the old log's length")
-    parser.add_argument("--seconds", type=float, default=10, help="the duration of each load")
+    parser.add_argument("--seconds", type=float, default=30, help="each load's minimum duration")
     options = parser.parse_args(arguments)
     if options.entries < 1 or not 0 < options.seconds < math.inf:
         parser.error("--entries and --seconds must be positive numbers")
