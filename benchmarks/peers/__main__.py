@@ -2,7 +2,7 @@
 
 Every system runs as three local nodes, and confirms an append once two of them have fsynced it.
 The messages are distinct JSON events of about 1 KB.
-The exit status is 1 if a selected peer is missing or too old, or if a measurement fails.
+The exit status is 1 if strace or a selected peer is missing or too old, or if a measurement fails.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from benchmarks.machine import CpuTimes, inspect_machine
-from benchmarks.peers import ROOT, BenchmarkError, programs, report
+from benchmarks.peers import ROOT, BenchmarkError, programs, report, slow_disk
 from benchmarks.peers.bulk import BulkSample, fill, measure_bulk
 from benchmarks.peers.bulk_clients import METHODS
 from benchmarks.peers.clusters import CATCH_UP_S, PEERS, REPLOG, Cluster, Replog
@@ -32,23 +34,32 @@ from replog.cli.run.process import stop_signals
 CLIENTS = [1, 32, 256]
 
 T = TypeVar("T")
+System = Callable[..., Cluster]
+"""A system creates a cluster from a directory and an optional `wrapper`."""
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     options = _parse(arguments)
+    parts = [options.only] if options.only else list(PARTS)
+    search_path = programs.search_path(options.programs)
     found, problems = {}, []
     for name in options.peers:
         try:
-            search_path = programs.search_path(options.programs)
             found[name] = programs.find(PEERS[name].requirement, search_path)
         except BenchmarkError as error:
             problems.append(f"Cannot measure {name}: {error}")
+    if "slow-disk" in parts:
+        try:
+            options.strace = str(programs.find(programs.STRACE, search_path).path)
+        except BenchmarkError as error:
+            problems.append(f"Cannot simulate a slow disk: {error}")
+            parts.remove("slow-disk")
     if problems and (options.write or not found):
         sys.exit("\n".join(problems))
     for problem in problems:
         print(problem, file=sys.stderr)
     try:
-        for part in [options.only] if options.only else PARTS:
+        for part in parts:
             part_report = PARTS[part](found, options)
             print(part_report.details, flush=True)
             if options.write:
@@ -60,32 +71,51 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 def _compare_single(peers: dict[str, Program], options: argparse.Namespace) -> report.Report:
-    samples, conditions = _with_clusters(peers, options, _measure_single_rounds)
+    samples, conditions = _with_clusters(_systems(peers), options, _measure_single_rounds)
     return report.single_report(samples, options.seconds, conditions)
+
+
+def _compare_slow_disk(peers: dict[str, Program], options: argparse.Namespace) -> report.Report:
+    systems, costs = _systems(peers), []
+    delayed = [partial(one, wrapper=(options.strace, *slow_disk.DELAYED)) for one in systems]
+    result, conditions = _with_clusters(delayed, options, _measure_slow_disk_rounds)
+    for system in systems:
+        traced = partial(system, wrapper=(options.strace, *slow_disk.TRACED))
+        cost, meanwhile = _with_clusters([traced, system], options, _measure_tracing_cost)
+        costs.append(cost)
+        if meanwhile.others_percent > conditions.others_percent:
+            conditions = replace(conditions, others_percent=meanwhile.others_percent)
+    return report.slow_disk_report(result, costs, options.seconds, conditions)
 
 
 def _compare_bulk(peers: dict[str, Program], options: argparse.Namespace) -> report.Report:
     peers = {name: program for name, program in peers.items() if PEERS[name].bulk_methods}
-    results, conditions = _with_clusters(peers, options, _measure_bulk_rounds)
+    results, conditions = _with_clusters(_systems(peers), options, _measure_bulk_rounds)
     return report.bulk_report(results, options.entries, conditions)
 
 
-PARTS = {"single": _compare_single, "bulk": _compare_bulk}
+PARTS = {"single": _compare_single, "slow-disk": _compare_slow_disk, "bulk": _compare_bulk}
+
+
+def _systems(peers: dict[str, Program]) -> list[System]:
+    return [partial(Replog, REPLOG), *(partial(PEERS[name], peers[name]) for name in peers)]
 
 
 def _with_clusters(
-    peers: dict[str, Program],
+    systems: Sequence[System],
     options: argparse.Namespace,
     measure_rounds: Callable[[list[Cluster], argparse.Namespace], T],
 ) -> tuple[T, report.Conditions]:
-    """Call `measure_rounds` with empty clusters, of which replog is the first."""
+    """Call `measure_rounds` with an empty cluster of each system, in the same order."""
     with ExitStack() as stack:
         temporary = tempfile.TemporaryDirectory(prefix="replog-peers-", dir=options.directory)
         directory = Path(stack.enter_context(temporary)).absolute()
         directory.chmod(0o711)  # PostgreSQL may run as another user
         machine, cpu_before = inspect_machine(directory), CpuTimes.now()
-        clusters = [_start(Replog(REPLOG, directory / "replog"), stack)]
-        clusters += [_start(PEERS[name](peers[name], directory / name), stack) for name in peers]
+        clusters = [
+            _start(system(directory / f"cluster-{number}"), stack)
+            for number, system in enumerate(systems)
+        ]
         results = measure_rounds(clusters, options)
     # The servers' CPU time counts as ours only after they have exited.
     others_percent = CpuTimes.now().others_percent_since(cpu_before)
@@ -102,19 +132,47 @@ def _start(cluster: Cluster, stack: ExitStack) -> Cluster:
 
 def _measure_single_rounds(
     clusters: list[Cluster], options: argparse.Namespace
-) -> dict[int, dict[str, list[Sample]]]:
+) -> report.SingleSamples:
+    samples = _take_turns(clusters, options.clients, options.seconds, options.rounds)
+    return {
+        clients: {cluster.label: rounds for cluster, rounds in by_cluster.items()}
+        for clients, by_cluster in samples.items()
+    }
+
+
+def _measure_slow_disk_rounds(
+    clusters: list[Cluster], options: argparse.Namespace
+) -> report.SlowDiskResult:
+    syncs_per_append = {}
+    for cluster in clusters:
+        with _errors_of(cluster):
+            syncs_per_append[cluster.label] = slow_disk.check_delay(cluster)
+    return report.SlowDiskResult(_measure_single_rounds(clusters, options), syncs_per_append)
+
+
+def _measure_tracing_cost(
+    clusters: list[Cluster], options: argparse.Namespace
+) -> report.TracingCost:
+    """Use one client, which causes the most syncs per append."""
+    traced, untraced = _take_turns(clusters, [1], options.seconds / 2, options.rounds)[1].values()
+    return report.TracingCost(traced, untraced)
+
+
+def _take_turns(
+    clusters: list[Cluster], client_counts: list[int], seconds: float, rounds: int
+) -> dict[int, dict[Cluster, list[Sample]]]:
     for cluster in clusters:
         with _errors_of(cluster):
             measure(cluster, clients=4, seconds=0.2)  # warms the nodes up, and fails early
-    samples = {count: {cluster.label: [] for cluster in clusters} for count in options.clients}
-    for number in _rounds(options):
+    samples = {count: {cluster: [] for cluster in clusters} for count in client_counts}
+    for number in _rounds(rounds):
         first = number % len(clusters)  # each round starts with another system
-        for clients, by_system in samples.items():
+        for clients, by_cluster in samples.items():
             for cluster in clusters[first:] + clusters[:first]:
                 time.sleep(CATCH_UP_S)
                 with _errors_of(cluster):
-                    sample = measure(cluster, clients=clients, seconds=options.seconds)
-                by_system[cluster.label].append(sample)
+                    sample = measure(cluster, clients=clients, seconds=seconds)
+                by_cluster[cluster].append(sample)
     return samples
 
 
@@ -129,7 +187,7 @@ def _measure_bulk_rounds(
         samples: dict[str, list[BulkSample]] = {name: [] for name in cluster.bulk_methods}
         results.append(report.BulkResult(cluster.label, bytes_per_entry, samples))
         turns += [(cluster, name, rounds) for name, rounds in samples.items()]
-    for _ in _rounds(options):
+    for _ in _rounds(options.rounds):
         for cluster, name, rounds in random.sample(turns, len(turns)):
             entries = math.ceil(METHODS[name].share * options.entries)
             with _errors_of(cluster):
@@ -137,10 +195,10 @@ def _measure_bulk_rounds(
     return results
 
 
-def _rounds(options: argparse.Namespace) -> Iterator[int]:
+def _rounds(count: int) -> Iterator[int]:
     os.sync()  # otherwise the files from the setup are flushed during a measurement
-    for number in range(options.rounds):
-        print(f"Round {number + 1} of {options.rounds}", file=sys.stderr)
+    for number in range(count):
+        print(f"Round {number + 1} of {count}", file=sys.stderr)
         yield number
 
 
@@ -158,7 +216,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add = parser.add_argument
     add("--peers", nargs="*", choices=PEERS, default=list(PEERS), help="default: all")
     add("--clients", nargs="+", type=int, default=CLIENTS, help="default: 1 32 256")
-    add("--only", choices=PARTS, help="only single appends, or only bulk work")
+    add("--only", choices=PARTS, help="run only one of the comparisons")
     add("--entries", type=int, default=100_000, help="in a replay (default: %(default)s)")
     add("--rounds", type=int, default=7, help="default: %(default)s")
     add("--seconds", type=float, default=1.0, help="per measurement (default: %(default)s)")

@@ -6,7 +6,7 @@ import json
 import socket
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -40,16 +40,21 @@ class Cluster(ABC):
     is_multiplexed: ClassVar[bool] = False
     bulk_methods: tuple[str, ...] = ()
 
-    def __init__(self, program: Program, directory: Path) -> None:
+    def __init__(self, program: Program, directory: Path, wrapper: Sequence[str] = ()) -> None:
         directory.mkdir(exist_ok=True)
         self.program = program
-        self.processes = Processes(directory)
+        self.processes = Processes(directory, wrapper)
         first = port_for_up()
         self._client_ports, self._peer_ports = [first, first + 1, first + 2], free_ports(3)
 
     @property
     def label(self) -> str:
         return self.title.format(self.program.version)
+
+    @property
+    def data_directory(self) -> Path:
+        """The directory in which each node has a subdirectory."""
+        return self.processes.directory
 
     @abstractmethod
     def start(self) -> None:
@@ -81,6 +86,10 @@ class Replog(Cluster):
     session = protocols.ReplogSession
     bulk_methods = ("replog-producer", "replog-append-many", "replog-read")
 
+    @property
+    def data_directory(self) -> Path:
+        return self.processes.directory / "replog-data"
+
     def start(self) -> None:
         command = ("-m", "replog", "up", "--failover", "new", "--port", self._client_ports[0])
         self.processes.start(self.program.path, *command)
@@ -101,7 +110,7 @@ class Replog(Cluster):
         return _http_json(port, "GET", "/health")["last_id"]
 
     def _log_files(self) -> Iterable[Path]:
-        return self.processes.directory.glob("replog-data/master/**/*")
+        return self.data_directory.glob("master/**/*")
 
 
 class Etcd(Cluster):

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -19,10 +19,14 @@ _UNPRIVILEGED_ID = 65534
 
 
 class Processes:
-    """The processes of one cluster. They run in `directory` and write their output there."""
+    """The processes of one cluster. They run in `directory` and write their output there.
 
-    def __init__(self, directory: Path) -> None:
+    `wrapper` is a prefix for each server's command. It must run until the server has exited.
+    """
+
+    def __init__(self, directory: Path, wrapper: Sequence[str] = ()) -> None:
         self.directory = directory
+        self._wrapper = wrapper
         self._log = directory / "output.log"
         self._started: list[subprocess.Popen[bytes]] = []
         self._user: int | None = None
@@ -35,7 +39,7 @@ class Processes:
 
     def start(self, *command: object) -> None:
         with self._log.open("ab") as log:
-            self._started.append(self._spawn(command, log.fileno()))
+            self._started.append(self._spawn((*self._wrapper, *command), log.fileno()))
 
     def run(self, *command: object) -> str:
         """Run a command to completion, and return its output."""
@@ -90,7 +94,9 @@ class Processes:
     def stop(self) -> None:
         """Interrupt the servers, and kill those that have not exited in time."""
         for process in self._started:
-            process.send_signal(signal.SIGINT)  # lets PostgreSQL free its shared memory
+            if process.poll() is None:
+                # strace does not pass signals on, so the whole group gets this one.
+                os.killpg(process.pid, signal.SIGINT)  # lets PostgreSQL free its shared memory
         deadline = time.monotonic() + STOP_TIMEOUT_S
         for process in self._started:
             with suppress(subprocess.TimeoutExpired):

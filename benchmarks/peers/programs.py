@@ -59,6 +59,7 @@ VALKEY = Requirement(
 POSTGRES = Requirement(
     ("postgres",), "10", "quorum commit", "the package postgresql of Debian or conda-forge"
 )
+STRACE = Requirement(("strace",), "5.3", "--seccomp-bpf", "the Debian package strace")
 
 
 def search_path(directories: Sequence[Path]) -> list[Path]:

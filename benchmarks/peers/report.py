@@ -12,6 +12,7 @@ from benchmarks.peers import BenchmarkError
 from benchmarks.peers.bulk import BulkSample
 from benchmarks.peers.bulk_clients import METHODS, Work
 from benchmarks.peers.load import Sample
+from benchmarks.peers.slow_disk import DELAY_MS
 from benchmarks.report import markdown_table, summarize, two_digits
 
 README = "README.md"
@@ -50,7 +51,7 @@ class Report:
 
 
 def rate_ratio(ours: Sequence[Sample | BulkSample], theirs: Sequence[Sample | BulkSample]) -> str:
-    """Divide replog's rate by a peer's, round by round, so that drift in speed cancels out."""
+    """Divide our rate by theirs, round by round, so that drift in speed cancels out."""
     ratio = summarize([a.per_second / b.per_second for a, b in zip(ours, theirs, strict=True)])
     return f"{two_digits(ratio.median)} ({two_digits(ratio.low)}-{two_digits(ratio.high)})"
 
@@ -104,6 +105,48 @@ def _single_summary(samples_by_clients: SingleSamples) -> str:
             rates.setdefault(system, []).append(_rate(rounds))
     header = ["Appends per second", *(_count(clients, "client") for clients in samples_by_clients)]
     return markdown_table(header, ([system, *row] for system, row in rates.items()))
+
+
+# --- single appends on a slow disk ----------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class TracingCost:
+    """One client's samples from paired rounds, with and without strace. Neither has a delay."""
+
+    traced: list[Sample]
+    untraced: list[Sample]
+
+
+@dataclass(frozen=True, slots=True)
+class SlowDiskResult:
+    """The samples with the delay, and the result of `check_delay` for each system."""
+
+    samples: SingleSamples
+    syncs_per_append: dict[str, float]
+
+
+def slow_disk_report(
+    result: SlowDiskResult, costs: Sequence[TracingCost], seconds: float, conditions: Conditions
+) -> Report:
+    """`costs` must have the same order of systems as `result`."""
+    introduction = _describe(conditions, f"of {seconds:g} s")
+    header = [
+        "System, with one client",
+        "Delayed syncs per append",
+        "Rate under strace without delay ÷ normal rate (range)",
+    ]
+    rows = (
+        [system, two_digits(syncs), rate_ratio(cost.traced, cost.untraced)]
+        for (system, syncs), cost in zip(result.syncs_per_append.items(), costs, strict=True)
+    )
+    details = _paragraphs(
+        f"{introduction} To simulate a slower disk, strace added {DELAY_MS} ms to that.",
+        *_warnings(conditions),
+        _single_table(result.samples),
+        markdown_table(header, rows),
+    )
+    return Report("slow-disk", None, details)
 
 
 # --- bulk work ----------------------------------------------------------------------------------
@@ -160,7 +203,7 @@ def _bulk_table(results: Sequence[BulkResult], work: Work) -> str:
     return markdown_table([*header, *(f"{title} ÷ this rate (range)" for title in ours)], rows)
 
 
-# --- shared by both parts -----------------------------------------------------------------------
+# --- shared by all parts ------------------------------------------------------------------------
 
 
 def _describe(conditions: Conditions, round_size: str) -> str:

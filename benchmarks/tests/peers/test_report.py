@@ -13,8 +13,11 @@ from benchmarks.peers.report import (
     README,
     BulkResult,
     Conditions,
+    SlowDiskResult,
+    TracingCost,
     bulk_report,
     single_report,
+    slow_disk_report,
     write,
 )
 from benchmarks.report import summarize, two_digits
@@ -51,6 +54,17 @@ def bulk(conditions=IDLE):
     return bulk_report(results, 1000, conditions)
 
 
+def slow_disk(conditions=IDLE):
+    result = SlowDiskResult({1: {"replog": rounds(30), "A": rounds(20)}}, {"replog": 3, "A": 3.5})
+    costs = [TracingCost(rounds(90), rounds(100)), TracingCost(rounds(40), rounds(50))]
+    return slow_disk_report(result, costs, 1.0, conditions)
+
+
+def test_slow_disk_report_has_the_rates_and_the_cost_of_strace():
+    assert "| A | 1 | 20 | 1.5 | 4.0 | 1,800 | 1.5 (1.5-1.5) |" in slow_disk().details
+    assert "| A | 3.5 | 0.80 (0.80-0.80) |" in slow_disk().details
+
+
 def test_ratio_is_the_median_of_the_rounds_and_not_the_ratio_of_medians():
     assert "| A | 32 | 100 | 1.5 | 4.0 | 1,800 | 3.0 (2.0-6.0) |" in single().details
 
@@ -73,7 +87,8 @@ def test_figures_have_two_significant_digits(value, text):
 
 
 @pytest.mark.parametrize(
-    ("part", "text"), [(single, "summary"), (single, "details"), (bulk, "details")]
+    ("part", "text"),
+    [(single, "summary"), (single, "details"), (slow_disk, "details"), (bulk, "details")],
 )
 def test_report_warns_about_a_busy_machine_and_about_tmpfs(part, text):
     def render(**changes):
@@ -92,7 +107,7 @@ def documents(tmp_path):
     return tmp_path
 
 
-@pytest.mark.parametrize("report", [single(), bulk()], ids=lambda report: report.part)
+@pytest.mark.parametrize("report", [single(), slow_disk(), bulk()], ids=lambda report: report.part)
 def test_write_replaces_only_its_generated_part_of_the_real_documents(documents, report):
     write(report, documents)
     begin, end = report.markers
