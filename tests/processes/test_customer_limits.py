@@ -31,7 +31,7 @@ def cluster(tmp_path_factory):
     for node in cluster.node.values():
         node.options = ("--append-bytes-per-minute", str(LIMIT), "--followers-max", str(SLOTS))
         node.options += ("--batch-entries-max", "10")
-        node.options += ("--election-timeout", "30")  # A stall must not move the master.
+        node.options += ("--election-timeout", "10")  # A stall must not move the master.
     with cluster:
         yield cluster
 
@@ -157,8 +157,8 @@ def test_fixed_master_applies_the_limit(tmp_path):
     assert [response.status_code for response in responses] == [200, 429]
 
 
-LINES = ["x" * (LIMIT - 400), *"abcdefghijklmn"]
-"""Two batches, of which the first overdraws the limit by about three seconds."""
+LINES = ["x" * (LIMIT + 300), *"abcdefghijklmn"]
+"""Two batches, of which the first overdraws the limit by about ten seconds."""
 
 
 @pytest.mark.slow
@@ -174,7 +174,7 @@ def test_producer_waits_for_longer_than_its_retry_time(cluster):
 @pytest.mark.slow
 def test_append_command_waits_also_for_its_first_batch(cluster):
     acme = Customer(cluster)
-    acme.append(LIMIT)
+    acme.append(LIMIT + 700)
     result = invoke("append", "-", "--topic", acme.topic, stdin="a\nb\n", env=acme.environment)
     assert (result.exit_code, acme.messages()[1:]) == (0, ["a", "b"])
     assert "rate-limited" in result.stderr
