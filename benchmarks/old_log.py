@@ -280,6 +280,8 @@ def measure(
         measurements = field_index.first_build(directory)
         with running_node(directory) as node:
             field_index.wait_until_built(node)
+            # The build takes minutes, during which the kernel may evict pages that are not in use.
+            _load_into_page_cache(directory)
             rows = [*_measure_reads(log, cursor, node, other)]
             searches = [*topic_search.measure(log, [node, other] if other else [node])]
     return rows, measurements | field_index.appends_during_build(directory), searches
