@@ -23,8 +23,11 @@ if TYPE_CHECKING:
 REQUEST = b"GET /logs/stream HTTP/1.1\r\nhost: localhost\r\n\r\n"
 DEADLINE_S = 30.0
 
-_ID = re.compile(rb"^id: (\d+)\n(?!\n)", re.MULTILINE)
-"""Matches the id of an entry, but not the id without data that starts a stream."""
+_ID = re.compile(rb"\nid: (\d+)\n(?!\n)")
+"""Matches the id of an entry, but not the id without data that starts a stream.
+
+With `^` instead of the first newline, the search is so slow that the subscribers fall behind.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +61,7 @@ class _Subscriber(asyncio.Protocol):
         self._partial_event = data[stop:]
         if not self.subscribed.done() and b"retry:" in data:
             self.subscribed.set_result(None)
-        ids = tuple(map(int, _ID.findall(data, 0, stop)))
+        ids = tuple(map(int, _ID.findall(b"\n" + data[:stop])))
         if ids:
             self.arrivals.append(Arrival(at, ids))
 
