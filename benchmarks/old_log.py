@@ -13,7 +13,7 @@ import argparse
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from heapq import nsmallest
@@ -224,7 +224,8 @@ def _postgres(server: Postgres, log: OldLog) -> Iterator[psycopg.Cursor]:
 def _load_into_page_cache(directory: Path) -> None:
     buffer = bytearray(1 << 20)
     for path in filter(Path.is_file, directory.rglob("*")):
-        with path.open("rb", buffering=0) as file:
+        # The running servers create and delete temporary files.
+        with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
             while file.readinto(buffer):
                 pass
 
