@@ -193,7 +193,7 @@ def test_append_survives_the_loss_of_its_only_known_node_during_the_wait(cluster
     options = {"token": acme.token, "ca": cluster.ca_file, "on_retry": kill_master}
     try:
         with Client(acme.node.url, retry_for=0, **options) as client:  # The CLI's client does this.
-            client.append("a", topic=acme.topic, retry_for=DEADLINE_S)
+            client.append("a", topic=acme.topic, retry_for=2 * DEADLINE_S)  # A vote may split.
     finally:
         acme.node.start()
         cluster.wait_healthy()
