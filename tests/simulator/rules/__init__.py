@@ -82,7 +82,7 @@ class RuleChecker:
                 single_voter.check(effect)
             reads.check(effect, self.leadership)
             self._progress.record(effect)
-            process.record(effect)
+            process.record(effect, event)
         elections.check_reaction(event)
         if single_voter is not None:
             single_voter.check_reaction()

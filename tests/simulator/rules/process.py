@@ -68,8 +68,8 @@ class ObservedProcess:
         peers: The node at the other end of each open link that this process dialled.
         leader_link: The link whose `Welcome` it accepted last, while that link is open.
         match_id: The last id that it has matched with the leader's log on that link, if any.
-        has_seen_election: Whether it was asked for a vote, or entered an epoch without one. It may
-            then record a lost tail even before its log has a membership.
+        has_stored_vote: Whether it has stored a vote for a candidate, or an epoch without voting.
+            It may then record a lost tail even before its log has a membership.
         needs_recovery: Whether it has a lost tail that it must recover as a single voter.
         is_recovering: Whether it is a single voter that awaits reports because of a loss that it
             suspected before the current tick.
@@ -92,7 +92,7 @@ class ObservedProcess:
         has_damaged_tail = any(damage.last_id is None for damage in log.damage)
         self.needs_recovery = state.is_loss_unsettled or has_damaged_tail
         self.has_lost_tail = self.has_had_voters and self.needs_recovery
-        self.has_seen_election = False
+        self.has_stored_vote = False
         self.peers: dict[LinkId, NodeId] = {}
         self.leader_link: LinkId | None = None
         self.match_id: EntryId | None = None
@@ -167,8 +167,6 @@ class ObservedProcess:
             case Heartbeat(step_down_cause="") | LeaderCheck() | Batches() | CommitUpdate():
                 if link == self.leader_link:
                     self.leader_heard_at = self.now
-            case VoteRequest(is_pre_vote=False):
-                self.has_seen_election = True
             case Hello() if link in self.dialled_links:
                 self.peers[link] = message.node_id
             case Welcome(accepted_loss=loss) if message.epoch >= self.epoch:
@@ -204,7 +202,7 @@ class ObservedProcess:
         if link == self.leader_link:
             self.leader_link = self.match_id = None
 
-    def record(self, effect: Effect) -> None:
+    def record(self, effect: Effect, event: Event | None) -> None:
         """Apply an effect, after the rules have checked it."""
         match effect:
             case Send(link, message):
@@ -222,7 +220,8 @@ class ObservedProcess:
                 self.is_truncating = True
             case StoreEpoch(epoch, owner):
                 self.epoch, self.vote = epoch, owner
-                self.has_seen_election |= not owner
+                is_vote = isinstance(event, Received) and isinstance(event.message, VoteRequest)
+                self.has_stored_vote |= is_vote or not owner
                 self.pending_epoch_writes += 1
                 self.needs_recovery |= effect.has_lost_tail
             case StoreCommitId(committed_id) if not self.node.is_leading:
@@ -232,8 +231,8 @@ class ObservedProcess:
             case StoreMemberUrls(urls):
                 self.member_urls = urls
             case StoreTailLoss(is_resolved) if self.node.core.single_voter is None:
-                may_vote = self.has_had_voters or self.has_seen_election
-                self.has_lost_tail = not is_resolved and may_vote
+                uses_elections = self.has_had_voters or self.has_stored_vote
+                self.has_lost_tail = not is_resolved and uses_elections
             case StoreTailLoss(is_resolved):
                 self.needs_recovery = not is_resolved
                 self.accepts_loss &= not is_resolved
