@@ -240,6 +240,15 @@ def test_copy_that_the_leader_lacks_does_not_count() -> None:
     assert node.deliver(ev.LogStartChanged(None)).outcomes
 
 
+def test_leader_does_not_call_an_entry_unknown_because_its_segment_is_missing() -> None:
+    node = LoneNode().boot().lead()
+    node.deliver(ev.LogStartChanged(Damage(GENESIS, 1, "segment", 0, "the file is missing", 1)))
+    [refused] = node.deliver(ev.AckWaitRequested(1, 1, 1)).outcomes
+    assert refused.reason is RefusalReason.NOT_READY
+    [stored] = node.deliver(ev.AckWaitRequested(2, 2, 1)).outcomes
+    assert isinstance(stored, Stored)
+
+
 def test_missing_segments_of_a_follower_that_does_not_count_are_not_subtracted() -> None:
     node = LoneNode().boot().lead()
     node.report("c", GENESIS, missing_through_id=2)
