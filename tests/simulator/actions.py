@@ -251,19 +251,30 @@ def lose_oldest_segments(world: World, node: SimNode) -> None:
     world.faults.lose_oldest_segments(node)
     missing_id = world.checker.nodes[node.name].view.missing_id
     if missing_id > world.checker.trimmed_id and world.random.random() < 0.5:
+        _let_node_find_damage(world, node)
+        # The repair is so quick that a request at a random time would almost always miss it.
+        world.clock.wait_for(lambda: _master_knows_of_loss(world, missing_id), within=seconds(2.0))
+        concern = world.random.choice(("all", "majority"))
+        world.clients.request_receipt(missing_id, concern=concern, timeout=3)
+
+
+def _let_node_find_damage(world: World, node: SimNode) -> None:
+    if node.process is None:
+        world.start(node)
+    for _ in node.disk.cached_files(SEGMENTS):
         scrub(world, node)
-        world.run_for(world.random.randint(0, seconds(0.1)))
-        world.clients.request_receipt(missing_id, concern="all", timeout=3)
+
+
+def _master_knows_of_loss(world: World, entry_id: int) -> bool:
+    leader = world.master.core and world.master.core.leader
+    return leader is not None and leader.replicas.missing_through_id >= entry_id
 
 
 def interrupt_repair(world: World, node: SimNode) -> None:
     """Damage a log, and change the master or break its link while the repair is under way."""
     random = world.random
     random.choice((world.faults.corrupt, world.faults.lose_oldest_segments))(node)
-    if node.process is None:
-        world.start(node)
-    for _ in node.disk.cached_files(SEGMENTS):
-        scrub(world, node)
+    _let_node_find_damage(world, node)
     phase = random.choice(("is_fetching", "is_storing_repair"))
     if not world.clock.wait_for(
         lambda: node.core and getattr(node.core.state.repair, phase), within=seconds(1.0)

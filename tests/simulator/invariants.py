@@ -507,7 +507,10 @@ class Checker:
         holders = set()
         for name, record in self.nodes.items():
             self.check_disk(name)
-            if any(record.view.ends.get(batch.last_id) == batch.hash for batch in batches):
+            # `ends` includes the last lost batch, because the next segment's header has its hash.
+            lost_ids = range(self.trimmed_id + 1, record.view.missing_id + 1)
+            kept = (batch for batch in batches if batch.last_id not in lost_ids)
+            if any(record.view.ends.get(batch.last_id) == batch.hash for batch in kept):
                 holders.add(name)
         return holders
 
