@@ -9,7 +9,7 @@ from replog import Client
 from replog.lesson.player import TIMEOUT_CAPTION
 from replog.lesson.scenes import SCENES
 from tests.support.up import up
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, STARTUP_DEADLINE_S
 
 LESSON_PORT_OFFSET = 90
 LAST_STEP = (len(SCENES) - 1, 3)
@@ -20,7 +20,7 @@ def updates(stream):
     """Yield the events of the stream, and fail if only keepalives arrive for too long."""
     received_at = time.monotonic()
     for line in stream.iter_lines():
-        assert time.monotonic() < received_at + 2 * DEADLINE_S, "the lesson does not advance"
+        assert time.monotonic() < received_at + STARTUP_DEADLINE_S, "the lesson does not advance"
         if line.startswith("data: "):
             received_at = time.monotonic()
             yield json.loads(line.removeprefix("data: "))

@@ -25,6 +25,9 @@ def scaled(seconds: float) -> float:
 DEADLINE_S = scaled(30.0)
 """Far longer than any awaited event takes, so reaching it means the event never happens."""
 
+STARTUP_DEADLINE_S = 4 * DEADLINE_S
+"""The deadline for processes that start one after another. On a busy machine, each takes 10 s."""
+
 FIRST_PAUSE_S = 0.02
 LAST_PAUSE_S = 0.1
 
