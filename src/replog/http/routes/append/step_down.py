@@ -117,7 +117,7 @@ class OutcomeQuery:
         self, entry_id: EntryId, concern: WriteConcern | None, wait_s: float
     ) -> _Acks | str:
         """Return the acknowledgements, or the name of the problem."""
-        if entry_id < self._node.first_id:
+        if entry_id < self._node.first_id:  # Otherwise a lost segment is retried as `not-ready`.
             return RefusalReason.TRIMMED.value
         try:
             receipt = await self._node.receipt(entry_id, concern=concern, timeout_s=wait_s)
