@@ -11,7 +11,7 @@ import json
 import time
 from collections import Counter
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -190,13 +190,18 @@ class FullDisks:
         for disk in self.disks.values():
             if method == "appends":
                 # The disk must also have room for the entries that other nodes stored meanwhile.
-                log_bytes = max(map(self._log_bytes, self.cluster.nodes))
-                disk.resize(f"{(log_bytes >> 20) + 4}m")
+                used_bytes = max(map(self._used_bytes, self.cluster.nodes))
+                disk.resize(f"{(used_bytes >> 20) + 4}m")
             else:
                 disk.free()
 
-    def _log_bytes(self, node: str) -> int:
-        return sum(path.stat().st_size for path in self.cluster.node[node].segment_files())
+    def _used_bytes(self, node: str) -> int:
+        """Return the space of all files. The indexes and the reserve take several megabytes."""
+        blocks = 0
+        for path in self.cluster.node[node].data.rglob("*"):
+            with suppress(FileNotFoundError):  # The node has renamed or deleted the file.
+                blocks += path.stat().st_blocks
+        return 512 * blocks
 
     def _await_full(self, name: str) -> None:
         wait_until(
