@@ -196,7 +196,7 @@ class FullDisks:
                 disk.free()
 
     def _used_bytes(self, node: str) -> int:
-        """Return the space of all files. The indexes and the reserve take several megabytes."""
+        """Return the disk space of a node's files, including the indexes and the reserve."""
         blocks = 0
         for path in self.cluster.node[node].data.rglob("*"):
             with suppress(FileNotFoundError):  # The node has renamed or deleted the file.

@@ -124,14 +124,14 @@ class Runner:
 
         def record() -> None:
             reached = install_probes(self._mutants)
-            with shelve.open(path) as stored:
-                for index.value, item in enumerate(new):
-                    reached.clear()
-                    started_s = time.process_time()
-                    _run_test(item)
-                    cpu_s = time.process_time() - started_s
+            for index.value, item in enumerate(new):
+                reached.clear()
+                started_s = time.process_time()
+                _run_test(item)
+                cpu_s = time.process_time() - started_s
+                # A failing test ends this process, which would corrupt an open `dbm.ndbm` file.
+                with shelve.open(path) as stored:
                     stored[versions[item]] = Coverage(cpu_s, frozenset(reached))
-                    stored.sync()
 
         if new and not _succeeds_in_fork(record):
             pytest.exit(f"{new[index.value].nodeid} fails without a mutant")
