@@ -117,7 +117,8 @@ class OutcomeQuery:
         self, entry_id: EntryId, concern: WriteConcern | None, wait_s: float
     ) -> _Acks | str:
         """Return the acknowledgements, or the name of the problem."""
-        if entry_id < self._node.first_id:  # Otherwise a lost segment is retried as `not-ready`.
+        # For an entry in a lost segment, `receipt` returns `not-ready`, and the caller would retry.
+        if entry_id < self._node.first_id:
             return RefusalReason.TRIMMED.value
         try:
             receipt = await self._node.receipt(entry_id, concern=concern, timeout_s=wait_s)
