@@ -4,6 +4,8 @@
 """
 
 import asyncio
+import gc
+import select
 import socket
 import ssl
 import threading
@@ -17,6 +19,7 @@ from tests.client.fake_cluster import URLS, FakeCluster, problem, respond_with
 from tests.client.fake_server import served
 from tests.support.certificates import Authority
 from tests.support.tools import needs
+from tests.support.waiting import DEADLINE_S
 
 CERTIFICATE = Path(__file__).with_name("self_signed.pem")
 CERTIFICATE_HASH = "0c87c6cd.0"  # its name in a CA directory, from `openssl x509 -hash`
@@ -71,6 +74,31 @@ def test_node_that_stops_during_the_handshake_is_not_suspected_of_lacking_tls(ma
             pytest.raises(UnreachableError, match="closed the TLS connection"),
         ):
             client.append("x")
+
+
+def test_append_goes_to_the_next_node_after_a_reset_before_the_handshake(
+    untrusted_url, monkeypatch
+):
+    connect, reset_addresses = socket.create_connection, []
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        dying_address = listener.getsockname()
+
+        def connect_as_the_node_dies(address, *arguments, **options):
+            connection = connect(address, *arguments, **options)
+            if address == dying_address:
+                listener.close()  # The kernel resets the connections that were not yet accepted.
+                poller = select.poll()
+                poller.register(connection, select.POLLIN)
+                assert poller.poll(DEADLINE_S * 1000)
+                reset_addresses.append(address)
+            return connection
+
+        monkeypatch.setattr(socket, "create_connection", connect_as_the_node_dies)
+        urls = [f"https://127.0.0.1:{dying_address[1]}", untrusted_url]
+        with Client(urls, ca=CERTIFICATE) as client:
+            assert client.append("x").id == 1
+    assert reset_addresses == [dying_address]
+    gc.collect()  # An unclosed socket must fail this test, and not a later one.
 
 
 @needs("openssl")
