@@ -184,6 +184,34 @@ def test_follower_with_other_batches_is_adopted_truncated_or_refused(case, state
     assert starts == ([] if log_start_id is None else [log_start_id])
 
 
+@pytest.mark.parametrize(
+    ("intact_id", "committed_id", "accepts_appends"),
+    [
+        pytest.param(2, 2, True, id="ends in the missing range"),
+        pytest.param(3, 2, True, id="has an uncommitted entry after the range"),
+        pytest.param(1, 4, True, id="is damaged in the range"),
+        pytest.param(3, 3, False, id="has another committed entry after the range"),
+        pytest.param(1, 5, False, id="is damaged, and knows of a commit that the leader lacks"),
+    ],
+)
+def test_leader_without_its_oldest_segments_stops_only_for_committed_entries_that_it_lacks(
+    intact_id, committed_id, accepts_appends
+) -> None:
+    node = single_voter("a", disk={"log": chain(GENESIS, 1, *"abcd")}, is_fixed=True)
+    node.deliver(ev.LogStartChanged(MISSING))
+    head = OTHER_LOG[intact_id - 1].head
+    report = LogReport(head, committed_id)
+    if intact_id < committed_id:
+        damage = Damage(head, intact_id + 1, "segment", 0, "a bit flipped", 0)
+        log_end = OTHER_LOG[committed_id - 1].head.position
+        report = LogReport(head, committed_id, (damage,), log_end=log_end)
+    [probe] = node.reply("a", report).of(Probe)
+    [refusal] = node.reply("a", ProbeResponse(probe.id, head, None)).of(Refusal)
+    assert refusal.kind is RefusalKind.DIVERGED
+    node.tick()
+    assert bool(node.append().of(do.Persist)) is accepts_appends
+
+
 def test_elected_leader_adopts_no_longer_log() -> None:
     node = LoneNode().boot().elect()
     assert node.report_longer_log("a").of(Truncate) == [Truncate(node.disk.head)]
