@@ -8,6 +8,7 @@ from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.leader.progress import LinkState
 from replog.core.leader.replication import Replicator
+from replog.core.leader.single_voter.startup import HELLO_WAIT_MAX, SingleVoterOptions
 from replog.core.messages import (
     Damage,
     Fetch,
@@ -184,34 +185,6 @@ def test_follower_with_other_batches_is_adopted_truncated_or_refused(case, state
     assert starts == ([] if log_start_id is None else [log_start_id])
 
 
-@pytest.mark.parametrize(
-    ("intact_id", "committed_id", "accepts_appends"),
-    [
-        pytest.param(2, 2, True, id="ends in the missing range"),
-        pytest.param(3, 2, True, id="has an uncommitted entry after the range"),
-        pytest.param(1, 4, True, id="is damaged in the range"),
-        pytest.param(3, 3, False, id="has another committed entry after the range"),
-        pytest.param(1, 5, False, id="is damaged, and knows of a commit that the leader lacks"),
-    ],
-)
-def test_leader_without_its_oldest_segments_stops_only_for_committed_entries_that_it_lacks(
-    intact_id, committed_id, accepts_appends
-) -> None:
-    node = single_voter("a", disk={"log": chain(GENESIS, 1, *"abcd")}, is_fixed=True)
-    node.deliver(ev.LogStartChanged(MISSING))
-    head = OTHER_LOG[intact_id - 1].head
-    report = LogReport(head, committed_id)
-    if intact_id < committed_id:
-        damage = Damage(head, intact_id + 1, "segment", 0, "a bit flipped", 0)
-        log_end = OTHER_LOG[committed_id - 1].head.position
-        report = LogReport(head, committed_id, (damage,), log_end=log_end)
-    [probe] = node.reply("a", report).of(Probe)
-    [refusal] = node.reply("a", ProbeResponse(probe.id, head, None)).of(Refusal)
-    assert refusal.kind is RefusalKind.DIVERGED
-    node.tick()
-    assert bool(node.append().of(do.Persist)) is accepts_appends
-
-
 def test_elected_leader_adopts_no_longer_log() -> None:
     node = LoneNode().boot().elect()
     assert node.report_longer_log("a").of(Truncate) == [Truncate(node.disk.head)]
@@ -237,3 +210,68 @@ def test_new_damage_does_not_interrupt_a_comparison_of_logs() -> None:
     node = single_voter(is_fixed=True)
     node.report("a", OTHER_LOG[0].head)
     assert not node.find_damage(2, 2).of(do.CloseLink)
+
+
+# --- a single voter that lacks its oldest segments ----------------------------------------------
+
+
+def leader_without_oldest_segments(followers: str = "a", **settings) -> LoneNode:
+    """Return a fixed leader whose log ends at entry 4, and that has lost entries 1 and 2."""
+    node = LoneNode("", owner="b", log=chain(GENESIS, 1, *"abcd"))
+    options = SingleVoterOptions(is_fixed=True)
+    node.boot(is_initial_leader=True, seed_urls=tuple(followers), single_voter=options, **settings)
+    node.deliver(ev.LogStartChanged(MISSING))
+    return node
+
+
+def report_unmatched_log(node: LoneNode, *, intact_id: int, committed_id: int) -> None:
+    """Let `a` share no batch with the leader. Damage hides its entries after `intact_id`."""
+    head = OTHER_LOG[intact_id - 1].head
+    report = LogReport(head, committed_id)
+    if intact_id < committed_id:
+        damage = Damage(head, intact_id + 1, "segment", 0, "a bit flipped", 0)
+        log_end = OTHER_LOG[committed_id - 1].head.position
+        report = LogReport(head, committed_id, (damage,), log_end=log_end)
+    [probe] = node.reply("a", report).of(Probe)
+    [refusal] = node.reply("a", ProbeResponse(probe.id, head, None)).of(Refusal)
+    assert refusal.kind is RefusalKind.DIVERGED
+    node.tick(HELLO_WAIT_MAX)
+
+
+@pytest.mark.parametrize(
+    ("intact_id", "committed_id", "reason"),
+    [
+        pytest.param(2, 2, None, id="ends in the missing range"),
+        pytest.param(3, 2, None, id="has an uncommitted entry after the range"),
+        pytest.param(1, 4, None, id="is damaged in the range"),
+        pytest.param(3, 3, do.RefusalReason.LOG_FOUND_ELSEWHERE, id="has another committed entry"),
+        pytest.param(1, 5, do.RefusalReason.DAMAGED, id="knows of a later commit"),
+    ],
+)
+def test_unmatched_follower_stops_appends_only_with_evidence_of_a_loss(
+    intact_id, committed_id, reason
+) -> None:
+    node = leader_without_oldest_segments()
+    report_unmatched_log(node, intact_id=intact_id, committed_id=committed_id)
+    effects = node.append()
+    assert [refused.reason for refused in effects.outcomes] == ([reason] if reason else [])
+    assert bool(effects.of(do.Persist)) is (reason is None)
+
+
+def test_appends_resume_once_the_commit_of_an_unmatched_follower_is_recovered() -> None:
+    node = leader_without_oldest_segments("ac")
+    report_unmatched_log(node, intact_id=1, committed_id=5)
+    [extra] = chain(node.disk.head, 1, "extra")
+    assert node.report_longer_log("c").of(Fetch)
+    node.reply("c", frame([extra], epoch=node.core.epoch))
+    node.reply("c", FetchEnd(extra.head, is_found=True))
+    assert node.append().of(do.Persist)
+    assert node.disk.head.last_id == 6
+
+
+def test_accepted_loss_still_applies_when_an_unmatched_follower_reconnects() -> None:
+    node = leader_without_oldest_segments(accepts_loss=True)
+    report_unmatched_log(node, intact_id=1, committed_id=5)
+    node.connect("a", committed_id=5, epoch=node.core.epoch, epoch_owner=node.core.candidate_id)
+    report_unmatched_log(node, intact_id=1, committed_id=5)
+    assert node.append().of(do.Persist)

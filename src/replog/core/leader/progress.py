@@ -108,6 +108,7 @@ class Peer:
             it lost.
         diverged_at: if its committed entries diverge from this log, its last epoch and the last
             shared id. It is reset once the logs match again.
+        possibly_diverged_at: the same, if this leader lacks the segments to compare the logs.
         missing_through_id: it lacks the entries up to this id, and does not count for them.
         sent_commit_id: the highest commit index sent on this link.
         heartbeat_tick: the follower's own tick from its last heartbeat on this link.
@@ -140,6 +141,7 @@ class Peer:
     missing_through_id: EntryId = NO_ENTRY
     reported_commit_id: EntryId = NO_ENTRY
     diverged_at: Position | None = None
+    possibly_diverged_at: Position | None = None
     sent_commit_id: EntryId = NO_ENTRY
     delay_s: float = 0.0
     is_disk_full: bool = False
@@ -278,7 +280,7 @@ class Peer:
         if self.refusal_state is LinkState.DIVERGED and self.report is not None:
             self.reported_commit_id = self.report.committed_id
         self.refusal_state = None
-        self.diverged_at = None
+        self.diverged_at = self.possibly_diverged_at = None
         self.last_error = ""
 
     def record_sent_frame(self, head: Head, size: int, *, committed_id: EntryId, now: Tick) -> None:

@@ -347,7 +347,15 @@ class Replicator:
         if state.retention.must_resync_follower(common_head, report):
             self._resync_follower(peer, out)
             return
-        if common_head == GENESIS and self._is_mismatch_due_to_missing_segments(report):
+        # Lost segments cannot explain a mismatch of committed entries after them. A single voter on
+        # an old copy of its directory must see that as divergence, or it would reuse their ids.
+        comparable_commit_id = min(report.committed_id, report.head.last_id)
+        if (
+            common_head == GENESIS
+            and state.repair.missing_range is not None
+            and comparable_commit_id <= state.repair.missing_through_id
+        ):
+            peer.possibly_diverged_at = report.divergence_point(common_head.last_id)
             detail = (
                 f"the log of {peer.url} ends with entry {report.head.last_id} and cannot be "
                 "compared with the master's, because entries 1 to "
@@ -379,20 +387,6 @@ class Replicator:
             ),
             Send(peer.link, Truncate(common_head)),
         ]
-
-    def _is_mismatch_due_to_missing_segments(self, report: LogReport) -> bool:
-        """Return whether the leader's lost oldest segments explain why the logs share no batch.
-
-        Safety: they do not if the follower has an intact committed entry after those segments, or
-        knows of a commit past the end of this log. A single voter on an old copy of its directory
-        would otherwise ignore that follower, and reuse its ids.
-        """
-        state = self._state
-        return (
-            state.repair.missing_range is not None
-            and min(report.committed_id, report.head.last_id) <= state.repair.missing_through_id
-            and report.committed_id <= state.durable_head.last_id
-        )
 
     def _resync_follower(self, peer: Peer, out: list[Effect]) -> None:
         assert peer.link is not None

@@ -138,20 +138,29 @@ def describe_divergence(
 
 
 def describe_missing_entries(
-    peers: Sequence[Peer], local_head: Head, *, has_lost_tail: bool
+    peers: Sequence[Peer],
+    local_head: Head,
+    is_accepted: Callable[[Position], bool],
+    *,
+    has_lost_tail: bool,
 ) -> str:
     """Return the error text for entries known to exist after `local_head`; "" if there are none.
 
-    A follower's commit index counts even if it is down now, because those ids were assigned.
+    A follower's commit index counts even if it is down now or its log cannot be compared, because
+    those ids were assigned.
 
     Args:
+        is_accepted: tells whether an operator has given up a log that diverges at a position.
         has_lost_tail: this log lost its tail, so any later entry may have been acknowledged.
     """
     committed_by_url = {
         peer.url: peer.reported_commit_id
         for peer in peers
         if peer.reported_commit_id > local_head.last_id
-        and peer.refusal_state is not LinkState.DIVERGED
+        and (
+            peer.refusal_state is not LinkState.DIVERGED
+            or (peer.possibly_diverged_at and not is_accepted(peer.possibly_diverged_at))
+        )
     }
     held_by_url = {
         peer.url: last_id_to_recover(peer, local_head, has_lost_tail=has_lost_tail)
