@@ -23,7 +23,7 @@ from replog.core.messages import (
     Truncate,
     Welcome,
 )
-from replog.core.types import GENESIS
+from replog.core.types import GENESIS, Position
 from tests.core.harness.disk import chain, frame
 from tests.core.harness.lone_node import LoneNode, hello, single_voter
 
@@ -148,6 +148,7 @@ def resolve(
     replicas = Replicator(state, "a", has_failover=False)
     replicas.handle_link_opened("to a", 0, out)
     [peer] = replicas.peers
+    peer.hello = hello("a")
     peer.report = LogReport(OTHER_LOG[-1].head, committed, damage)
     peer.search_start_head = GENESIS if has_grown else state.durable_head
     replicas._resolve_mismatch(peer, node.disk.heads()[shared], peer.report, out)
@@ -215,20 +216,22 @@ def test_new_damage_does_not_interrupt_a_comparison_of_logs() -> None:
 # --- a single voter that lacks its oldest segments ----------------------------------------------
 
 
-def leader_without_oldest_segments(followers: str = "a", **settings) -> LoneNode:
+def leader_without_oldest_segments(followers: str = "a", accepted_loss=None) -> LoneNode:
     """Return a fixed leader whose log ends at entry 4, and that has lost entries 1 and 2."""
-    node = LoneNode("", owner="b", log=chain(GENESIS, 1, *"abcd"))
-    options = SingleVoterOptions(is_fixed=True)
-    node.boot(is_initial_leader=True, seed_urls=tuple(followers), single_voter=options, **settings)
+    node = LoneNode("", owner="b", epoch=2, log=chain(GENESIS, 1, *"abcd"))
+    options = SingleVoterOptions(is_fixed=True, accepted_loss=accepted_loss)
+    node.boot(is_initial_leader=True, seed_urls=tuple(followers), single_voter=options)
     node.deliver(ev.LogStartChanged(MISSING))
     return node
 
 
-def report_unmatched_log(node: LoneNode, *, intact_id: int, committed_id: int) -> None:
-    """Let `a` share no batch with the leader. Damage hides its entries after `intact_id`."""
+def report_unmatched_log(
+    node: LoneNode, *, intact_id: int, committed_id: int, has_lost_tail=False
+) -> Refusal:
+    """Let `a` share no batch with the leader. After `intact_id`, its log is damaged or lost."""
     head = OTHER_LOG[intact_id - 1].head
     report = LogReport(head, committed_id)
-    if intact_id < committed_id:
+    if intact_id < committed_id and not has_lost_tail:
         damage = Damage(head, intact_id + 1, "segment", 0, "a bit flipped", 0)
         log_end = OTHER_LOG[committed_id - 1].head.position
         report = LogReport(head, committed_id, (damage,), log_end=log_end)
@@ -236,6 +239,7 @@ def report_unmatched_log(node: LoneNode, *, intact_id: int, committed_id: int) -
     [refusal] = node.reply("a", ProbeResponse(probe.id, head, None)).of(Refusal)
     assert refusal.kind is RefusalKind.DIVERGED
     node.tick(HELLO_WAIT_MAX)
+    return refusal
 
 
 @pytest.mark.parametrize(
@@ -269,9 +273,28 @@ def test_appends_resume_once_the_commit_of_an_unmatched_follower_is_recovered() 
     assert node.disk.head.last_id == 6
 
 
-def test_accepted_loss_still_applies_when_an_unmatched_follower_reconnects() -> None:
-    node = leader_without_oldest_segments(accepts_loss=True)
+@pytest.mark.parametrize(("has_lost_tail", "is_accepted"), [(False, True), (True, False)])
+def test_accepted_loss_covers_an_unmatched_follower_only_if_its_log_shows_the_commit_to_be_older(
+    has_lost_tail, is_accepted
+) -> None:
+    node = leader_without_oldest_segments(accepted_loss=Position(2, 4))
+    node.connect("a", committed_id=5, epoch=2, epoch_owner="b")
+    report_unmatched_log(node, intact_id=1, committed_id=5, has_lost_tail=has_lost_tail)
+    assert bool(node.append().of(do.Persist)) is is_accepted
+
+
+@pytest.mark.parametrize(("committed_id", "advice"), [(4, "move that node's"), (5, "Keep that")])
+def test_unmatched_follower_may_be_emptied_only_if_it_knows_of_no_later_commit(
+    committed_id, advice
+) -> None:
+    node = leader_without_oldest_segments()
+    assert advice in report_unmatched_log(node, intact_id=1, committed_id=committed_id).detail
+
+
+def test_append_refusal_names_the_missing_segments_until_the_logs_match() -> None:
+    node = leader_without_oldest_segments()
     report_unmatched_log(node, intact_id=1, committed_id=5)
-    node.connect("a", committed_id=5, epoch=node.core.epoch, epoch_owner=node.core.candidate_id)
-    report_unmatched_log(node, intact_id=1, committed_id=5)
-    assert node.append().of(do.Persist)
+    assert "lacks the oldest segment files" in node.append().outcomes[0].detail
+    node.connect("a")
+    node.reply("a", LogReport(node.disk.head, 5))
+    assert "no connected node can supply" in node.append().outcomes[0].detail

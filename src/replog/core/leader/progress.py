@@ -108,7 +108,8 @@ class Peer:
             it lost.
         diverged_at: if its committed entries diverge from this log, its last epoch and the last
             shared id. It is reset once the logs match again.
-        possibly_diverged_at: the same, if this leader lacks the segments to compare the logs.
+        possibly_diverged_at: if this leader lacks the segments to compare the logs, the epoch of
+            its commit index, with id 0. It is reset together with `diverged_at`.
         missing_through_id: it lacks the entries up to this id, and does not count for them.
         sent_commit_id: the highest commit index sent on this link.
         heartbeat_tick: the follower's own tick from its last heartbeat on this link.

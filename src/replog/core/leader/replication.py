@@ -347,24 +347,15 @@ class Replicator:
         if state.retention.must_resync_follower(common_head, report):
             self._resync_follower(peer, out)
             return
-        # Lost segments cannot explain a mismatch of committed entries after them. A single voter on
-        # an old copy of its directory must see that as divergence, or it would reuse their ids.
+        # This leader's lost segments cannot explain a mismatch of committed entries after them. A
+        # single voter on an old copy must see that as divergence, or it would reuse their ids.
         comparable_commit_id = min(report.committed_id, report.head.last_id)
         if (
             common_head == GENESIS
             and state.repair.missing_range is not None
             and comparable_commit_id <= state.repair.missing_through_id
         ):
-            peer.possibly_diverged_at = report.divergence_point(common_head.last_id)
-            detail = (
-                f"the log of {peer.url} ends with entry {report.head.last_id} and cannot be "
-                "compared with the master's, because entries 1 to "
-                f"{state.repair.missing_through_id} are missing on the master. Restore those "
-                "segment files, or move that node's data directory away so that it replicates "
-                "the log again"
-            )
-            refusal = Refusal(RefusalKind.DIVERGED, detail)
-            self.refuse_link(peer, refusal, out, refusal_state=LinkState.DIVERGED)
+            self._refuse_for_missing_segments(peer, report, out)
             return
         if report.stored_commit_id > common_head.last_id:
             peer.diverged_at = report.divergence_point(common_head.last_id)
@@ -387,6 +378,27 @@ class Replicator:
             ),
             Send(peer.link, Truncate(common_head)),
         ]
+
+    def _refuse_for_missing_segments(
+        self, peer: Peer, report: LogReport, out: list[Effect]
+    ) -> None:
+        """Refuse a follower whose log could only be compared with this leader's lost segments."""
+        assert peer.hello is not None
+        state = self._state
+        peer.possibly_diverged_at = Position(report.commit_epoch(peer.hello.epoch), NO_ENTRY)
+        advice = (
+            "Keep that node's data directory, which may hold entries that the master lacks"
+            if report.committed_id > state.durable_head.last_id
+            else "Otherwise, move that node's data directory away, and it replicates the log again"
+        )
+        detail = (
+            f"the log of {peer.url} ends with entry {report.head.last_id} and cannot be compared "
+            f"with the master's, because entries 1 to {state.repair.missing_through_id} are "
+            "missing on the master. If you have those segment files, stop the master, restore "
+            f"them, and start it again. {advice}"
+        )
+        refusal = Refusal(RefusalKind.DIVERGED, detail)
+        self.refuse_link(peer, refusal, out, refusal_state=LinkState.DIVERGED)
 
     def _resync_follower(self, peer: Peer, out: list[Effect]) -> None:
         assert peer.link is not None

@@ -171,6 +171,15 @@ def describe_missing_entries(
     }
     if not committed_by_url and not held_by_url:
         return ""
+    for peer in peers:
+        if peer.url in committed_by_url and peer.possibly_diverged_at:
+            return (
+                f"{peer.url} knows entries up to {peer.reported_commit_id} to be committed, but "
+                f"this log ends at {local_head.last_id}, and lacks the oldest segment files, which "
+                "it needs to compare the logs; nothing was stored. Start the other nodes, or stop "
+                "this one, restore those files, and start it again. To give up the entries and "
+                f"reuse their ids, start this node with {ACCEPT_LOSS_FLAGS}"
+            )
     known = "were" if committed_by_url else "may have been"
     return (
         f"entries up to {max((committed_by_url or held_by_url).values())} {known} committed, this "
