@@ -216,11 +216,13 @@ def test_new_damage_does_not_interrupt_a_comparison_of_logs() -> None:
 # --- a single voter that lacks its oldest segments ----------------------------------------------
 
 
-def leader_without_oldest_segments(followers: str = "a", accepted_loss=None) -> LoneNode:
+def leader_without_oldest_segments(
+    followers: str = "a", accepted_loss=None, **settings
+) -> LoneNode:
     """Return a fixed leader whose log ends at entry 4, and that has lost entries 1 and 2."""
     node = LoneNode("", owner="b", epoch=2, log=chain(GENESIS, 1, *"abcd"))
     options = SingleVoterOptions(is_fixed=True, accepted_loss=accepted_loss)
-    node.boot(is_initial_leader=True, seed_urls=tuple(followers), single_voter=options)
+    node.boot(is_initial_leader=True, seed_urls=tuple(followers), single_voter=options, **settings)
     node.deliver(ev.LogStartChanged(MISSING))
     return node
 
@@ -271,6 +273,15 @@ def test_appends_resume_once_the_commit_of_an_unmatched_follower_is_recovered() 
     node.reply("c", FetchEnd(extra.head, is_found=True))
     assert node.append().of(do.Persist)
     assert node.disk.head.last_id == 6
+
+
+def test_accept_loss_still_applies_when_an_unmatched_follower_reconnects() -> None:
+    node = leader_without_oldest_segments(accepts_loss=True)
+    report_unmatched_log(node, intact_id=1, committed_id=5)
+    node.connect("a", committed_id=5, epoch=node.core.epoch, epoch_owner=node.core.candidate_id)
+    report_unmatched_log(node, intact_id=1, committed_id=5)
+    node.tick(HELLO_WAIT_MAX)
+    assert node.append().of(do.Persist)
 
 
 @pytest.mark.parametrize(("has_lost_tail", "is_accepted"), [(False, True), (True, False)])

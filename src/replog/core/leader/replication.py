@@ -389,7 +389,7 @@ class Replicator:
         advice = (
             "Keep that node's data directory, which may hold entries that the master lacks"
             if report.committed_id > state.durable_head.last_id
-            else "Otherwise, move that node's data directory away, and it replicates the log again"
+            else "Otherwise, move that node's data directory away, keep it, and restart the node"
         )
         detail = (
             f"the log of {peer.url} ends with entry {report.head.last_id} and cannot be compared "
