@@ -75,6 +75,17 @@ def test_guide_prints_the_documented_output_each_time(tmp_path, http):
             assert matches_documented(output, documented), output
 
 
+def test_read_model_of_the_guide_resumes_from_a_file_and_from_its_variable(tmp_path):
+    with ProcessCluster(tmp_path, secondaries=0) as cluster:
+        cluster.start_all()
+        program = "\n".join([*snippets_of(GUIDE), "print(list(client.read(after=checkpoint)))"])
+        program = program.replace("http://127.0.0.1:8000", cluster.urls[0])
+        program = program.replace(":memory:", str(tmp_path / "balances.db"))
+        for _ in range(2):
+            printed = output_of(sys.executable, "-c", program).splitlines()
+            assert printed[-2:] == ["[('account-7', 20)]", "[]"]
+
+
 def test_copy_of_the_service_passes_its_own_tests(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
