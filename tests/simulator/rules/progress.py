@@ -98,6 +98,8 @@ class ProgressRules:
                 self._stream_link = None
             case Send(link, Welcome()):
                 self._unwelcomed_links.discard(link)
+                # A follower owes no response while it waits for this, so the timeout starts now.
+                self._heard_at[link] = self._process.now
             case Send(link, StreamStart() | Truncate() | Probe()):
                 self._unmatched_links.discard(link)
             case TruncateLog() if self._process.leader_link is not None:
