@@ -32,10 +32,27 @@ def keep_watching(world: World) -> None:
         if not world.is_operator_watching:
             return
         if not any(node.reader is not None and node.reader.hangs for node in world.nodes):
+            _replace_incomparable_disks(world)
             (_help_voters if world.profile.has_failover else _help_fixed_master)(world)
         keep_watching(world)
 
     world.clock.after(INTERVAL, look)
+
+
+def _replace_incomparable_disks(world: World) -> None:
+    """Replace a disk that is damaged on both sides of a trim, and has later committed entries."""
+    if not world.master.is_leading:
+        return
+    trimmed_id = world.master.directory.log.trimmer.trimmed_id
+    for node in world.secondaries:
+        if node.directory is None or not (log := node.directory.log).damage:
+            continue
+        committed_id = min(log.known_committed, log.last_valid_head.last_id)
+        if log.damage[0].first_id <= trimmed_id < min(log.damage[0].last_id or 0, committed_id):
+            world.count("operator: damaged log start")
+            world.faults.wipe(node)
+            if node.process is None:
+                world.start(node)
 
 
 def _help_fixed_master(world: World) -> None:

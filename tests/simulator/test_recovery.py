@@ -260,6 +260,34 @@ def test_follower_that_missed_a_trim_deletes_its_damage_in_the_trimmed_segments(
 
 
 @in_both_modes
+def test_follower_damaged_on_both_sides_of_a_missed_trim_needs_a_new_disk(has_failover) -> None:
+    world = cluster(has_failover=has_failover, entries=2)
+    damaged, other = world.secondaries
+    trimmed_id = fill_segment(world)
+    for _ in range(3):
+        append(world, "all")
+    world.run_for(seconds(2.0))
+    kill_nodes(world, [damaged])
+    for entry_id in (trimmed_id + 1, trimmed_id):
+        corrupt_entry(world, damaged, entry_id)
+    trim(world, trimmed_id + 1)
+    wait_until(world, lambda: first_id_on(other) == trimmed_id + 1)
+    start_nodes(world, [damaged])
+    find_damage(world, damaged)
+    [peer] = [peer for peer in world.master.core.leader.replicas.peers if peer.url == damaged.url]
+    wait_until(world, lambda: peer.diverged_at is not None)
+
+    advice = f"stop {damaged.url}, move its data directory away"
+    assert advice in peer.last_error
+    outcome = append(world, 2)
+    assert isinstance(outcome, Stored) if has_failover else advice in outcome.detail
+    check_recovery(world)
+    assert [event for event in world.counts if event.startswith("operator")] == [
+        "operator: damaged log start"
+    ]
+
+
+@in_both_modes
 def test_follower_with_a_corrupt_first_batch_resyncs_after_missing_a_trim(has_failover) -> None:
     world = cluster(has_failover=has_failover, entries=2)  # It has only one segment.
     damaged, other = world.secondaries

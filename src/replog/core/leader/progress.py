@@ -110,6 +110,8 @@ class Peer:
             shared id. It is reset once the logs match again.
         possibly_diverged_at: if this leader lacks the segments to compare the logs, the epoch of
             its commit index, with id 0. It is reset together with `diverged_at`.
+        is_log_start_damaged: `diverged_at` is only presumed, because its damage spans the start of
+            this log. It is reset together with `diverged_at`.
         missing_through_id: it lacks the entries up to this id, and does not count for them.
         sent_commit_id: the highest commit index sent on this link.
         heartbeat_tick: the follower's own tick from its last heartbeat on this link.
@@ -143,6 +145,7 @@ class Peer:
     reported_commit_id: EntryId = NO_ENTRY
     diverged_at: Position | None = None
     possibly_diverged_at: Position | None = None
+    is_log_start_damaged: bool = False
     sent_commit_id: EntryId = NO_ENTRY
     delay_s: float = 0.0
     is_disk_full: bool = False
@@ -282,6 +285,7 @@ class Peer:
             self.reported_commit_id = self.report.committed_id
         self.refusal_state = None
         self.diverged_at = self.possibly_diverged_at = None
+        self.is_log_start_damaged = False
         self.last_error = ""
 
     def record_sent_frame(self, head: Head, size: int, *, committed_id: EntryId, now: Tick) -> None:

@@ -47,6 +47,7 @@ from replog.core.messages import (
     Truncate,
     Welcome,
 )
+from replog.core.retention import describe_damaged_log_start
 from replog.core.state import RaftState
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Epoch, Head, NodeId, Position, Tick
 
@@ -360,20 +361,7 @@ class Replicator:
             self._refuse_for_missing_segments(peer, report, out)
             return
         if report.stored_commit_id > common_head.last_id:
-            peer.diverged_at = report.divergence_point(common_head.last_id)
-            detail = (
-                f"{peer.url} diverged: it reports entry {report.committed_id} as committed, "
-                f"but the logs are equal only up to {common_head}; its log ends at {report.head}, "
-                f"and the master's ends at {state.durable_head}"
-            )
-            if common_head == GENESIS and report.committed_id > state.durable_head.last_id:
-                detail = (
-                    f"{peer.url} reports entry {report.committed_id} as committed, and shares no "
-                    f"entry with the master's log, which ends at {state.durable_head}. The master "
-                    "may run on an old copy from before a trim, so keep that node's data directory"
-                )
-            refusal = Refusal(RefusalKind.DIVERGED, detail)
-            self.refuse_link(peer, refusal, out, refusal_state=LinkState.DIVERGED)
+            self._refuse_as_diverged(peer, common_head, report, out)
             return
         peer.state = LinkState.TRUNCATING
         out += [
@@ -386,6 +374,31 @@ class Replicator:
             ),
             Send(peer.link, Truncate(common_head)),
         ]
+
+    def _refuse_as_diverged(
+        self, peer: Peer, common_head: Head, report: LogReport, out: list[Effect]
+    ) -> None:
+        """Refuse a follower whose committed entries after `common_head` were not found here."""
+        state = self._state
+        peer.diverged_at = report.divergence_point(common_head.last_id)
+        peer.is_log_start_damaged = False
+        if common_head == GENESIS and report.committed_id > state.durable_head.last_id:
+            detail = (
+                f"{peer.url} reports entry {report.committed_id} as committed, and shares no "
+                f"entry with the master's log, which ends at {state.durable_head}. The master "
+                "may run on an old copy from before a trim, so keep that node's data directory"
+            )
+        elif common_head == GENESIS and state.retention.is_log_start_damaged(report):
+            peer.is_log_start_damaged = True
+            detail = describe_damaged_log_start(peer.url)
+        else:
+            detail = (
+                f"{peer.url} diverged: it reports entry {report.committed_id} as committed, "
+                f"but the logs are equal only up to {common_head}; its log ends at {report.head}, "
+                f"and the master's ends at {state.durable_head}"
+            )
+        refusal = Refusal(RefusalKind.DIVERGED, detail)
+        self.refuse_link(peer, refusal, out, refusal_state=LinkState.DIVERGED)
 
     def _refuse_for_missing_segments(
         self, peer: Peer, report: LogReport, out: list[Effect]

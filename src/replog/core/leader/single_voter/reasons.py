@@ -9,6 +9,7 @@ from replog.core.leader.single_voter.adoption import last_available_id, last_id_
 from replog.core.membership import Members
 from replog.core.messages import Damage
 from replog.core.repair import CORRUPTION_ADVICE, describe_damage
+from replog.core.retention import describe_damaged_log_start
 from replog.core.types import Head, Position
 
 ACCEPT_LOSS_FLAGS = "--accept-loss --role master"
@@ -121,6 +122,8 @@ def describe_divergence(
     for peer in peers:
         if peer.diverged_at is None or is_accepted(peer.diverged_at):
             continue
+        if peer.is_log_start_damaged:
+            return describe_damaged_log_start(peer.url)
         if members is None:
             advice = (
                 f"away and restore the log with: replog restore --from {peer.url} DATA_DIR. To "
