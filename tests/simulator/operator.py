@@ -49,9 +49,9 @@ def _replace_incomparable_disks(world: World) -> None:
             continue
         committed_id = min(log.known_committed, log.last_valid_head.last_id)
         if log.damage[0].first_id <= trimmed_id < min(log.damage[0].last_id or 0, committed_id):
-            world.count("operator: damaged log start")
             world.faults.wipe(node)
-            if node.process is None:
+            if node.process is None:  # Otherwise the cluster cannot tolerate the loss yet.
+                world.count("operator: damaged log start")
                 world.start(node)
 
 

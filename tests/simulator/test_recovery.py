@@ -259,21 +259,35 @@ def test_follower_that_missed_a_trim_deletes_its_damage_in_the_trimmed_segments(
     assert "truncated to quarantine" not in world.counts, "it keeps the rest of its log"
 
 
-@in_both_modes
-def test_follower_damaged_on_both_sides_of_a_missed_trim_needs_a_new_disk(has_failover) -> None:
-    world = cluster(has_failover=has_failover, entries=2)
+def miss_trim_with_damage(world, offsets):
+    """Return a follower that missed a trim, and is corrupt at these offsets from the log start."""
     damaged, other = world.secondaries
     trimmed_id = fill_segment(world)
     for _ in range(3):
         append(world, "all")
     world.run_for(seconds(2.0))
     kill_nodes(world, [damaged])
-    for entry_id in (trimmed_id + 1, trimmed_id):
-        corrupt_entry(world, damaged, entry_id)
+    for offset in offsets:
+        corrupt_entry(world, damaged, trimmed_id + 1 + offset)
     trim(world, trimmed_id + 1)
     wait_until(world, lambda: first_id_on(other) == trimmed_id + 1)
     start_nodes(world, [damaged])
     find_damage(world, damaged)
+    return damaged
+
+
+@in_both_modes
+@pytest.mark.parametrize("offset", [0, -1])
+def test_follower_damaged_on_one_side_of_a_missed_trim_is_repaired(has_failover, offset) -> None:
+    world = cluster(has_failover=has_failover, entries=2)
+    miss_trim_with_damage(world, [offset])
+    recover_without_an_operator(world)
+
+
+@in_both_modes
+def test_follower_damaged_on_both_sides_of_a_missed_trim_needs_a_new_disk(has_failover) -> None:
+    world = cluster(has_failover=has_failover, entries=2)
+    damaged = miss_trim_with_damage(world, [0, -1])
     [peer] = [peer for peer in world.master.core.leader.replicas.peers if peer.url == damaged.url]
     wait_until(world, lambda: peer.diverged_at is not None)
 

@@ -180,6 +180,7 @@ class Replicator:
             return
         if refusal.kind is RefusalKind.DIVERGED and peer.report and peer.report.damage:
             peer.diverged_at = peer.report.divergence_point(peer.report.head.last_id)
+            peer.is_log_start_damaged = False
         is_diverged = refusal.kind in {RefusalKind.DIVERGED, RefusalKind.OTHER_LOG}
         refusal_state = LinkState.DIVERGED if is_diverged else LinkState.REFUSED
         self.refuse_link(peer, refusal, out, refusal_state=refusal_state)
@@ -388,7 +389,12 @@ class Replicator:
                 f"entry with the master's log, which ends at {state.durable_head}. The master "
                 "may run on an old copy from before a trim, so keep that node's data directory"
             )
-        elif common_head == GENESIS and state.retention.is_log_start_damaged(report):
+        elif (
+            common_head == GENESIS
+            and state.retention.is_log_start_damaged(report)
+            # Safety: a longer log may hold the only copy of acknowledged entries.
+            and report.end.last_id <= state.durable_head.last_id
+        ):
             peer.is_log_start_damaged = True
             detail = describe_damaged_log_start(peer.url)
         else:

@@ -119,7 +119,8 @@ def describe_divergence(
 
     Ids were then assigned twice, after a restore or by an old leader that kept running.
     """
-    for peer in peers:
+    # A proven divergence comes first, because it shows that this log may be the wrong one.
+    for peer in sorted(peers, key=lambda peer: peer.is_log_start_damaged):
         if peer.diverged_at is None or is_accepted(peer.diverged_at):
             continue
         if peer.is_log_start_damaged:
