@@ -9,13 +9,16 @@ import errno
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from replog.core.effects import Stored
 from replog.core.errors import DamagedLogError
 from replog.core.events import TrimRequested
 from replog.core.leader.progress import LinkState
+from replog.core.leader.single_voter.reasons import describe_divergence
 from replog.core.raft import RaftRole
 from replog.core.state import LinkPhase
+from replog.core.types import Position
 from replog.node.monitoring.status import Role
 from replog.storage.reading.reader import EntryReader
 from replog.storage.segment_index import INDEX_SPACING_BYTES
@@ -299,6 +302,29 @@ def test_follower_damaged_on_both_sides_of_a_missed_trim_needs_a_new_disk(has_fa
     assert [event for event in world.counts if event.startswith("operator")] == [
         "operator: damaged log start"
     ]
+
+
+def test_master_advises_no_new_disk_for_a_damaged_follower_with_a_longer_log(monkeypatch) -> None:
+    world = cluster(has_failover=False, entries=2)
+    replicas = world.master.core.leader.replicas
+    handle = type(replicas).handle_log_report
+
+    def lengthen(self, peer, report, out):
+        handle(self, peer, structs.replace(report, log_end=Position(1, 1000)), out)
+
+    monkeypatch.setattr(type(replicas), "handle_log_report", lengthen)
+    miss_trim_with_damage(world, [0, -1])
+    wait_until(world, lambda: any(peer.diverged_at for peer in replicas.peers))
+    assert "may be an old copy" in append(world, 2).detail
+
+
+def test_master_reports_a_proven_divergence_before_a_damaged_log_start() -> None:
+    world = cluster(has_failover=False, entries=2)
+    miss_trim_with_damage(world, [0, -1])
+    peers = damaged, other = world.master.core.leader.replicas.peers
+    wait_until(world, lambda: damaged.is_log_start_damaged)
+    other.diverged_at = Position(1, 5)
+    assert describe_divergence(peers, lambda _: False, None).startswith(other.url)
 
 
 @in_both_modes
