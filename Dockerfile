@@ -1,9 +1,9 @@
 # One image for every role: `docker run … replog serve --role secondary`, `… verify /data`.
 FROM python:3.12-slim AS build
 RUN python -m venv --without-pip /opt/replog
-COPY requirements/runtime.txt /tmp/runtime.txt
+COPY requirements/runtime.txt requirements/drivers.txt /tmp/
 RUN pip --python /opt/replog/bin/python install --no-cache-dir --disable-pip-version-check \
-      --require-hashes -r /tmp/runtime.txt
+      --require-hashes -r /tmp/runtime.txt -r /tmp/drivers.txt
 COPY src/replog /opt/replog/lib/python3.12/site-packages/replog
 # COPY keeps the modes of the checkout, which only its owner may be able to read.
 RUN printf '%s\n' '#!/opt/replog/bin/python' 'from replog.__main__ import main' 'main()' \

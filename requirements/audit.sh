@@ -10,9 +10,10 @@ venv=.venv-audit
     && timeout 120 $venv/bin/pip install --quiet --disable-pip-version-check --retries 1 pip-audit==2.10.1
 } >/dev/null 2>&1
 found=$(timeout 30 $venv/bin/pip-audit --vulnerability-service osv --timeout 5 --progress-spinner off \
-  --disable-pip --requirement requirements/runtime.txt "$@" 2>&1)
+  --disable-pip --requirement requirements/runtime.txt --requirement requirements/drivers.txt \
+  "$@" 2>&1)
 case $? in
-  0) echo "no known vulnerability in requirements/runtime.txt" ;;
+  0) echo "no known vulnerability in requirements/runtime.txt or drivers.txt" ;;
   *) case $found in
        *"Found "*" known vulnerabilit"*) printf 'warning: %s\n' "$found" ;;
        *) echo "warning: could not check for known vulnerabilities: $(echo "$found" | tail -n 1 | cut -c 1-200)" ;;

@@ -71,7 +71,11 @@ AUDIT_FINDING = "Found 1 known vulnerability in 1 package\nName Version ID\nh11 
 @pytest.mark.parametrize(
     ("status", "audit_output", "expected"),
     [
-        (0, "No known vulnerabilities found", "no known vulnerability in requirements/runtime.txt"),
+        (
+            0,
+            "No known vulnerabilities found",
+            "no known vulnerability in requirements/runtime.txt or drivers.txt",
+        ),
         (1, AUDIT_FINDING, f"warning: {AUDIT_FINDING}"),
         (
             1,
