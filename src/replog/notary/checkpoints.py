@@ -60,8 +60,8 @@ class Checkpoint:
         """Parse the contents of the file `path`. Raises: NotaryFileError."""
         try:
             if match := re.fullmatch(NOTE, data.decode()):
-                origin, size, root = match[1].split()
-                signatures = map(Signature.parse, match[2].splitlines())
+                origin, size, root = match["checkpoint"].split()
+                signatures = map(Signature.parse, match["signatures"].splitlines())
                 return cls(origin, int(size), a2b_base64(root)).with_signatures(signatures)
         except ValueError:
             pass

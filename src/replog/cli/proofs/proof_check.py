@@ -51,10 +51,13 @@ def verify_proofs_and_exports(paths: Sequence[str], key: str, witnesses: Sequenc
 def _verify_and_summarize(path: str, key: str, witnesses: Sequence[str]) -> list[str]:
     if os.path.isdir(path):
         return f"{path}: {verify.check_export(path, key, *witnesses)}".split("\n")
-    leaf, index, _, size, signed_at = verify.check_proof(path, key, *witnesses)
-    entry, name = json.loads(leaf), key.rsplit(maxsplit=1)[-1].partition("+")[0]
+    proven = verify.check_proof(path, key, *witnesses)
+    entry = json.loads(proven.text)
     topic = f", topic {entry['topic']}" if "topic" in entry else ""
     by = f", by {entry['by']}" if "by" in entry else ""
     stored_at = entry["time"][:19].replace("T", " ")
-    signed = f"entry {index + 1:,} of {size:,}, signed by {name} at {signed_at}"
+    signed = (
+        f"entry {proven.position + 1:,} of {proven.tree_size:,}, "
+        f"signed by {verify.parse_key(key).name} at {proven.signed_at}"
+    )
     return [f"{signed}: {entry['message']}, {stored_at} UTC{topic}{by}"]
