@@ -1,6 +1,8 @@
 """Tests of the service against a real node: `.venv/bin/pytest examples/wallets`."""
 
 import asyncio
+import sqlite3
+from contextlib import closing
 from uuid import uuid4
 
 import httpx2
@@ -27,7 +29,7 @@ def log():
 
 @pytest.fixture
 async def http(log, tmp_path, monkeypatch):
-    monkeypatch.setenv("REPLOG_URL", log.urls[0])
+    monkeypatch.setenv("REPLOG_URL", ",".join(log.urls))
     monkeypatch.setenv("WALLETS_DB", str(tmp_path / "wallets.db"))
     transport = httpx2.ASGITransport(wallets.app)
     async with (
@@ -96,6 +98,25 @@ async def test_snapshot_changes_no_result(http, log, wallet, monkeypatch):
 async def test_query_fails_rather_than_miss_the_write(http, wallet, monkeypatch):
     monkeypatch.setattr(wallets, "READ_TIMEOUT_S", 0)
     assert (await http.get(f"/{wallet}?min_id=1000000")).status_code == 503
+
+
+async def test_events_that_another_worker_has_applied_count_once(log, wallet):
+    entries = list(log.read(topic=f"wallet/{wallet}", after=0))
+    with closing(sqlite3.connect(":memory:")) as db:
+        wallets.create_tables(db)
+        for page in (entries, entries[:1], entries):
+            wallets.store(db, page)
+        assert db.execute("SELECT cents FROM balances").fetchall() == [(100,)]
+
+
+def test_worker_waits_while_another_creates_the_database(tmp_path, monkeypatch):
+    path = tmp_path / "wallets.db"
+    with closing(sqlite3.connect(path)) as db, closing(sqlite3.connect(path)) as other:
+        other.execute("BEGIN IMMEDIATE")
+        monkeypatch.setattr(wallets.time, "sleep", lambda _: other.commit())
+        wallets.create_tables(db)
+        assert not other.in_transaction
+        assert wallets.checkpoint(db) == ""
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,10 @@
 
     .venv/bin/uvicorn --app-dir examples/wallets wallets:app --port 8080
 
-REPLOG_URL lists the nodes. WALLETS_DB is the file of the read model, `wallets.db` by default.
+REPLOG_URL lists every node. WALLETS_DB is the file of the read model, `wallets.db` by default.
+
+Several workers may share that file, and may be killed at any time. The service assumes that the log
+is never trimmed. Before you restore the log, stop the service and delete its read model.
 """
 
 import asyncio
@@ -10,6 +13,7 @@ import logging
 import os
 import random
 import sqlite3
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from datetime import UTC, datetime
@@ -31,6 +35,7 @@ from replog import (
 ATTEMPTS_MAX = 10
 EVENTS_PER_SNAPSHOT = 100
 EVENTS_PER_TRANSACTION = 1000
+LOCK_TIMEOUT_S = 20.0
 READ_TIMEOUT_S = 5.0
 NAME_PATTERN = r"^[a-z0-9-]{1,64}$"  # A name that ends in * would read many topics.
 
@@ -82,7 +87,8 @@ class Wallet(BaseModel):
 
 async def load(log: AsyncClient, topic: str) -> Wallet:
     """Return the latest snapshot with the later events applied. Store a new one if it is due."""
-    wallet, replayed = Wallet(), 0
+    wallet = Wallet()
+    replayed = 0
     async for snapshot in log.read(topic=f"snapshot/{topic}", last=1):
         wallet = Wallet.model_validate_json(snapshot.message)
     async for entry in log.read(topic=topic, after=wallet.last_id, level="master"):
@@ -115,7 +121,8 @@ async def execute(log: AsyncClient, topic: str, event: Event) -> int:
     wallet.check(event.change)
     if is_taken:
         raise HTTPException(409, "The username is taken.")
-    messages, expect = {topic: event.model_dump_json()}, {topic: wallet.last_id}
+    messages = {topic: event.model_dump_json()}
+    expect = {topic: wallet.last_id}
     if claim is not None:
         messages[claim] = topic
         expect[claim] = 0
@@ -134,6 +141,20 @@ SCHEMA = """
     CREATE TABLE IF NOT EXISTS progress AS SELECT '' AS checkpoint, 0 AS id;
 """
 ADD = "INSERT INTO balances VALUES (?, ?) ON CONFLICT (topic) DO UPDATE SET cents = cents + ?"
+
+
+def create_tables(db: sqlite3.Connection) -> None:
+    """Apply the schema. SQLite does not wait for another worker's lock when it switches to WAL."""
+    deadline = time.monotonic() + LOCK_TIMEOUT_S
+    while True:
+        try:
+            db.executescript(SCHEMA)
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode != sqlite3.SQLITE_BUSY or time.monotonic() > deadline:
+                raise
+            time.sleep(0.05)
+        else:
+            return
 
 
 def checkpoint(db: sqlite3.Connection) -> str:
@@ -177,8 +198,9 @@ async def follow(log: AsyncClient, db: sqlite3.Connection) -> None:
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    with closing(sqlite3.connect(os.environ.get("WALLETS_DB", "wallets.db"))) as db:
-        db.executescript(SCHEMA)
+    path = os.environ.get("WALLETS_DB", "wallets.db")
+    with closing(sqlite3.connect(path, timeout=LOCK_TIMEOUT_S)) as db:
+        create_tables(db)
         async with AsyncClient.from_env() as log:
             await catch_up(log, db)
             app.state.log = log
@@ -216,7 +238,8 @@ async def balance(name: Name, min_id: int = 0) -> dict[str, int]:
     """Return the balance. Give a command's `id` as `min_id` to see the effect of that command."""
     if app.state.follower.done():
         raise HTTPException(503, "The read model has stopped.")
-    db, clock = app.state.db, asyncio.get_running_loop().time
+    db = app.state.db
+    clock = asyncio.get_running_loop().time
     deadline = clock() + READ_TIMEOUT_S
     while db.execute("SELECT id FROM progress").fetchone()[0] < min_id:
         if clock() > deadline:
