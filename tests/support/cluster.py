@@ -25,7 +25,7 @@ import httpx2
 from replog.testing import free_ports
 from tests.support.certificates import Authority
 from tests.support.launching import REPLOG, SOURCE, Process, launch
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import DEADLINE_S, scaled, wait_until
 
 MASTER = "master"
 S1 = "secondary-1"
@@ -79,11 +79,14 @@ def resident_bytes(status: str) -> int:
     return 1024 * int(kib)
 
 
+COMMAND_TIMEOUT_S = scaled(60)
+
+
 def replog(
     *arguments: str | Path,
     stdin: str = "",
     settings: Mapping[str, str] | None = None,
-    timeout_s: float = 60,
+    timeout_s: float = COMMAND_TIMEOUT_S,
     source: Path = SOURCE,
 ) -> subprocess.CompletedProcess[str]:
     """Run one `replog` command through `launch`, and wait for it to exit."""
