@@ -1,15 +1,9 @@
 // Fetches and draws the acknowledgements of an entry.
 
-import {
-  cluster,
-  createElement,
-  describeOutage,
-  fetchWithForwarding,
-  find,
-  formatCount,
-  formatDuration,
-  setText,
-} from './cluster.js'
+import { cluster, describeOutage } from './cluster.js'
+import { createElement, find, setText } from './dom.js'
+import { formatCount, formatDuration } from './format.js'
+import { fetchWithForwarding } from './requests.js'
 
 /**
  * Return an entry's acknowledgements. `delays` maps each node that has the entry to its delay after

@@ -1,17 +1,8 @@
 // Charts of throughput and replication latency, and the list of events.
 
-import {
-  cluster,
-  createElement,
-  describeOutage,
-  find,
-  formatCount,
-  formatDuration,
-  formatEntries,
-  nameOf,
-  nodeAt,
-  setText,
-} from './cluster.js'
+import { cluster, describeOutage, nameOf, nodeAt } from './cluster.js'
+import { createElement, find, setText } from './dom.js'
+import { formatCount, formatDuration, formatEntries } from './format.js'
 
 const CHART_SPAN_S = 180
 const LINE_STYLES = [

@@ -1,7 +1,8 @@
 // The bar chart of the Entries view. Selecting bars narrows the period.
 
-import { createElement, find, formatCount, formatEntries, setText } from './cluster.js'
 import { linkWithPeriod, readAddress } from './address.js'
+import { createElement, find, setText } from './dom.js'
+import { formatCount, formatEntries } from './format.js'
 import { dividePeriod, formatEdges } from './intervals.js'
 import { formatPeriod, toRfc3339 } from './times.js'
 

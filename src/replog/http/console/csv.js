@@ -1,6 +1,6 @@
 // Writes the table of the Entries view as CSV (RFC 4180) for a spreadsheet.
 
-import { escapeControls } from './cluster.js'
+import { escapeControls } from './format.js'
 import { fieldText, jsonTokens, withoutNeedlessEscapes } from './json.js'
 import { columnLabels, formatRowTime } from './table.js'
 import { zoneName } from './times.js'

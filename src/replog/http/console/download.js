@@ -1,6 +1,7 @@
 // Saves all matches of a search as a file.
 
-import { announce, createElement, find, formatEntries, setText } from './cluster.js'
+import { announce, createElement, find, setText } from './dom.js'
+import { formatEntries } from './format.js'
 import { Scan } from './scan.js'
 
 const DOWNLOAD_PAGE_SIZE = 1000

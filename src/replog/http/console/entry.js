@@ -1,25 +1,13 @@
 // The panel of the selected entry, which both views use.
 
-import {
-  announce,
-  cluster,
-  copyText,
-  createElement,
-  escapeControls,
-  find,
-  formatCount,
-  formatDuration,
-  hasRole,
-  ownNode,
-  readJson,
-  replaceLinks,
-  setText,
-  sleep,
-} from './cluster.js'
 import { describeCopies, drawLanes, fetchAcks } from './acks.js'
 import { absoluteLink, linkTo, linkTogglingColumn, linkWithFilters } from './address.js'
+import { cluster, hasRole, ownNode } from './cluster.js'
 import { filtersForField } from './conditions.js'
+import { announce, copyText, createElement, find, replaceLinks, setText } from './dom.js'
+import { escapeControls, formatCount, formatDuration } from './format.js'
 import { isValue, jsonTokens } from './json.js'
+import { readJson, sleep } from './requests.js'
 import { BACKUP_ADVICE } from './scan.js'
 import { formatOffset, formatTime } from './times.js'
 

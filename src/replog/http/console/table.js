@@ -1,9 +1,10 @@
 // The table of the Entries view.
 
-import { createElement, find, formatCount, formatOneLine } from './cluster.js'
 import { linkTo, linkTogglingColumn } from './address.js'
 import { formatField } from './conditions.js'
+import { createElement, find } from './dom.js'
 import { searchedFields } from './filters.js'
+import { formatCount, formatOneLine } from './format.js'
 import { fieldText, isValue, jsonTokens } from './json.js'
 import { formatTime, zoneName } from './times.js'
 
