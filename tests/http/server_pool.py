@@ -128,9 +128,15 @@ class Server:
             asyncio.run_coroutine_threadsafe(self._reset(), self._loop).result(DEADLINE_S)
         return not self._is_stop_requested
 
+    @property
+    def bytes_in_flight(self):
+        """The size of the appends that are being received or are waiting."""
+        appends = self.app.log_routes.appends
+        return appends.body_budget.reserved_bytes + appends.waiting.size
+
     def _is_busy(self):
         appends = self.app.log_routes.appends
-        return appends.waiting.count or appends.bytes_in_flight or self.node.open_reads
+        return appends.waiting.count or self.bytes_in_flight or self.node.open_reads
 
     async def _reset(self):
         self.node.stopping.set()  # ends pending requests

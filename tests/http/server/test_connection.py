@@ -65,7 +65,7 @@ def test_stalled_body_gets_408_and_nothing_is_stored(master, caplog, sent_bytes)
         assert connection.is_closed()
         assert master.node.append_calls == []
         wait_until(
-            lambda: master.app.log_routes.appends.bytes_in_flight == 0,
+            lambda: master.bytes_in_flight == 0,
             "the body's bytes are released",
         )
     [line] = [text for text in caplog.messages if "refused" in text]

@@ -41,7 +41,7 @@ def test_disconnect_keeps_the_entry_and_releases_the_append(master):
     wait_until(
         lambda: master.app.log_routes.appends.waiting.count == 0, "no append is counted as waiting"
     )
-    assert master.app.log_routes.appends.bytes_in_flight == 0
+    assert master.bytes_in_flight == 0
     assert len(json.loads(master.request("GET", "/logs").body)) == 20
 
 
@@ -114,14 +114,13 @@ def test_more_waiting_appends_than_the_limit_are_refused_before_they_are_stored(
 def test_endless_uploads_do_not_block_complete_requests():
     limits = Limits(message_bytes_max=1000, request_bytes_max=210_000)
     with PooledServer(limits=limits) as server, server.connect() as honest, ExitStack() as stack:
-        appends = server.app.log_routes.appends
         half = request_bytes("POST", "/logs", b'{"message":"x"}' + b" " * 55_000)[:-15_000]
         first = stack.enter_context(server.connect())
         first.send(half)
-        wait_until(lambda: appends.bytes_in_flight > 30_000, "the buffered bytes are counted")
+        wait_until(lambda: server.bytes_in_flight > 30_000, "the buffered bytes are counted")
         second = stack.enter_context(server.connect())
         second.send(half)
-        wait_until(lambda: appends.bytes_in_flight > 65_000, "the buffered bytes are counted")
+        wait_until(lambda: server.bytes_in_flight > 65_000, "the buffered bytes are counted")
         late = stack.enter_context(server.connect())
         late.send(half)
         assert late.read_response().problem()["type"] == "/problems/overloaded"
@@ -129,7 +128,7 @@ def test_endless_uploads_do_not_block_complete_requests():
         second.send(b" " * 15_000)
         assert second.read_response().status == 200, "an upload that completes is served"
         stack.close()
-        wait_until(lambda: appends.bytes_in_flight == 0, "all buffered bytes are released")
+        wait_until(lambda: server.bytes_in_flight == 0, "all buffered bytes are released")
         with server.connect() as large:
             large.send(half)
             large.send(b" " * 15_000)
@@ -152,10 +151,10 @@ def test_more_request_bytes_than_the_limit_are_refused_before_they_are_stored(*,
         body = b'{"message":"y","w":3}' + padding
         if is_chunked:
             other.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
-            held = server.app.log_routes.appends.bytes_in_flight
+            held = server.bytes_in_flight
             other.send(b"1388\r\n%b\r\n" % body[:5000])
             wait_until(
-                lambda: server.app.log_routes.appends.bytes_in_flight == held + 5000,
+                lambda: server.bytes_in_flight == held + 5000,
                 "the first bytes are counted",
             )
             other.send(b"%x\r\n%b\r\n0\r\n\r\n" % (len(body) - 5000, body[5000:]))
@@ -194,7 +193,8 @@ async def test_unread_response_does_not_count_as_bytes_in_flight(*, is_refused):
     scope = {"type": "http", "headers": [], "query_string": b""}
     append_task = asyncio.ensure_future(appends.append(scope, receive, send))
     await is_sending.wait()
-    assert (appends.bytes_in_flight, appends.waiting.count) == (0, 0)
+    assert (appends.body_budget.reserved_bytes, appends.waiting.size) == (0, 0)
+    assert appends.waiting.count == 0
     append_task.cancel()
 
 
