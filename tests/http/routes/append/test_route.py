@@ -262,7 +262,9 @@ def test_append_response_does_not_depend_on_body_framing(target, headers, body):
 @pytest.mark.parametrize(
     "target",
     ["/logs", "/logs?from=2&limit=1", "/logs?last=2", "/logs?from=4", "/logs?from=9", "/logs?x=1",
-     "/logs?limit=0", "/logs?limit=2", "/logs/1", "/logs/3", "/logs/4", "/logs/0", "/logs/x"],
+     "/logs?limit=0", "/logs?limit=2", "/logs/1", "/logs/3", "/logs/4", "/logs/0", "/logs/x",
+     "/logs?min_id=3&limit=1", "/logs?min_id=4&timeout=0.1", "/logs/1?min_id=3", "/logs/1?min_id=4",
+     "/logs?min_id=x", "/logs?min_id=1&to=1", "/logs?timeout=1", "/logs/1?limit=1"],
 )  # fmt: skip
 def test_read_response_is_the_same_on_the_fast_and_asgi_paths(master, monkeypatch, target):
     master.node.lines = [entry_line(EntryId(i), encode_message(f"m{i}")) for i in (1, 2, 3)]
@@ -274,6 +276,23 @@ def test_read_response_is_the_same_on_the_fast_and_asgi_paths(master, monkeypatc
             patch.setattr(master.app.log_routes.reads, "read_fast_path", lambda _: None)
             connection.send(request_bytes("GET", target))
             assert _response_without_date(connection) == response
+
+
+@pytest.mark.parametrize(
+    ("query", "is_fast"),
+    [
+        ("min_id=1&timeout=5", True),
+        ("min_id=2", False),
+        ("min_id=1&level=master", False),
+        ("max_lag_ms=5&min_id=1", False),
+    ],
+)
+def test_read_takes_the_fast_path_only_if_it_need_not_wait(master, query, is_fast):
+    master.node.lines = [entry_line(EntryId(1), encode_message("m"))]
+    master.node.in_memory_entries = 10
+    master.request("GET", f"/logs/1?{query}")
+    has_asked_to_wait = any(asked.min_id for asked in master.node.freshness)
+    assert has_asked_to_wait != is_fast
 
 
 def test_small_body_arriving_after_its_head_uses_the_fast_path(master):
