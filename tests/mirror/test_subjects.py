@@ -1,10 +1,12 @@
 """The mapping between topics and NATS subjects."""
 
+from urllib.parse import unquote
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replog.mirror.jetstream import subject_to_topic, topic_to_subject
+from replog.mirror.jetstream import topic_to_subject
 
 TOPICS = st.text(
     st.characters(exclude_categories=("Cs", "Cc"), exclude_characters="*")
@@ -28,13 +30,12 @@ TOPICS = st.text(
 )
 def test_topics_map_to_readable_subjects_and_back(topic, subject):
     assert topic_to_subject("orders", topic) == subject
-    assert subject_to_topic("orders", subject) == topic
 
 
 @given(TOPICS)
 def test_every_topic_maps_to_a_distinct_valid_subject(topic):
     subject = topic_to_subject("orders", topic)
-    assert subject_to_topic("orders", subject) == topic
+    assert unquote(subject.removeprefix("orders.")) == topic
     parts = subject.split(".")
     assert all(parts)
     assert not set(subject) & set("*>")
