@@ -198,6 +198,21 @@ def test_workers_keep_each_topic_in_order(world):
     assert 20 * 0.2 <= took_s < 30 * 0.2, "topics run in parallel, each in order"
 
 
+def test_graceful_restart_with_several_workers_repeats_few_entries(world):
+    fill(world, 90, *(f"order-{number // 3}" for number in range(90)))
+    stop = threading.Event()
+    handler = Handler(world, takes_s=0.2)
+    first = world.run_process(handler, workers=4, stop=stop)
+    world.run_until(lambda: len(handler.calls) >= 25)
+    stop.set()
+    world.run_until(lambda: is_over(first))
+    assert len(handler.calls) < 40
+    second = world.run_process(handler, workers=4, until_now=True)
+    world.run_until(lambda: is_over(second))
+    assert set(handler.ids) == set(range(1, 91))
+    assert len(handler.ids) - 90 <= 8
+
+
 def test_filter_selects_a_topic_or_a_prefix(world):
     fill(world, 6, "order-1", "order-2", "other")
     for topic, ids in (("order-*", [1, 2, 4, 5]), ("order-2", [2, 5])):
@@ -239,6 +254,36 @@ def consume_into(world, database):
     finally:
         process.kill()
     return database
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+@pytest.mark.parametrize("offset", [0, 3])
+def test_after_reports_a_reset_that_it_ignores_but_not_a_restart(
+    world, monkeypatch, caplog, offset, is_running
+):
+    monkeypatch.setattr(logging.getLogger("replog.consume"), "disabled", False)
+    fill(world, 4, "quiet", "other", "other", "other")
+    database = consume_into(world, consume_into(world, []))
+    assert not caplog.records
+    if is_running:
+        world.run_process(Handler(world), topic="quiet", after=lambda: 1)
+        world.run(1.0)
+    world.reset_offset(offset)
+    world.run(4.0)
+    if not is_running:
+        assert consume_into(world, database) == [1]
+    assert caplog.text.count("continues from entry 2, as `after` says") == 1
+
+
+def test_after_includes_what_the_previous_holder_stored_just_before_the_lease(world):
+    fill(world, 3)
+    world.reset_offset(0)
+    handler = Handler(world)
+    process = world.run_process(
+        handler, after=lambda: 2 if world.consumer.holder else 1, until_now=True
+    )
+    world.run_until(lambda: is_over(process))
+    assert handler.ids == [3]
 
 
 def test_after_passes_trimmed_entries_unless_the_database_has_lost_one(world):
