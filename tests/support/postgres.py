@@ -19,8 +19,11 @@ PASSWORD = "correct-horse"
 
 
 @contextmanager
-def running_postgres():
-    """Yield the URL of a server of our own, which requires a password."""
+def running_postgres(socket_directory=""):
+    """Yield the URL of a server of our own, which requires a password.
+
+    With `socket_directory`, it also listens on a Unix socket, which a container can mount.
+    """
     found = shutil.which("initdb") or max(
         Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None
     )
@@ -42,7 +45,7 @@ def running_postgres():
         subprocess.run([initdb, *arguments, "--no-locale", "data"], check=True, **options)
         command = [initdb.with_name("postgres"), "-D", "data", "-h", "127.0.0.1", "-p", str(port)]
         with subprocess.Popen(
-            [*command, "-k", "", "-F"], stderr=subprocess.DEVNULL, **options
+            [*command, "-k", socket_directory, "-F"], stderr=subprocess.DEVNULL, **options
         ) as server:
             try:
                 wait_until(lambda: psycopg.pq.PGconn.ping(url.encode()) == 0, "PostgreSQL is up")
