@@ -28,7 +28,7 @@ TOPICS = st.text(
         (".a..b.", "orders.%2Ea.%2Eb%2E"),
     ],
 )
-def test_topics_map_to_readable_subjects_and_back(topic, subject):
+def test_topics_map_to_readable_subjects(topic, subject):
     assert topic_to_subject("orders", topic) == subject
 
 
