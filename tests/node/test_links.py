@@ -227,7 +227,8 @@ async def test_clock_skew_of_a_peer_is_observed_before_its_link_is_forgotten(nod
 
 
 async def test_fixed_master_refuses_and_closes_a_link_that_another_node_opens(nodes, monkeypatch):
-    monkeypatch.setattr("replog.transport.dialer.CONNECT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("replog.transport.connector.CONNECT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("replog.transport.dialer.UPGRADE_TIMEOUT_S", DEADLINE_S)
     await nodes.master()
     connection = await dial(nodes.url("master"))
     assert Codec().decode(await within_deadline(connection.receive())).kind == "not-a-secondary"

@@ -2,14 +2,22 @@
 
 import asyncio
 import gc
+import socket
+import sys
 from contextlib import closing
 from functools import partial
 
 import pytest
 
 from replog.http.peers import peer_client
-from replog.http.peers.peer_client import ABANDONED_CONNECTS_MAX, NoConnectionError, PeerClient
+from replog.http.peers.peer_client import (
+    ABANDONED_CONNECTS_MAX,
+    NoConnectionError,
+    NoResponseError,
+    PeerClient,
+)
 from tests.support.nodes import until
+from tests.support.waiting import within_deadline
 
 
 class SlowNetwork:
@@ -23,12 +31,12 @@ class SlowNetwork:
         self.loses_connections = False
         self._connect = peer_client._connect
 
-    async def connect(self, url):
+    async def connect(self, connector, url):
         self.attempts += 1
         self.connecting += 1
         try:
             await self.is_open.wait()
-            connection = await self._connect(url)
+            connection = await self._connect(connector, url)
             if self.loses_connections:
                 asyncio.get_running_loop().call_soon(connection.abort)
             return connection
@@ -102,3 +110,14 @@ async def test_requests_that_keep_arriving_are_written_in_order_in_bounded_burst
 
     assert counts == {0, size, 2 * size}
     await until(lambda: written == [*range(2 * size + 1)], "the last request is written alone")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux (TCP_USER_TIMEOUT)")
+async def test_connection_fails_if_the_peer_takes_no_more_data(monkeypatch):
+    monkeypatch.setattr(peer_client, "UNACKNOWLEDGED_TIMEOUT_S", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as silent, closing(PeerClient()) as client:
+        silent.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        with pytest.raises(NoResponseError) as raised:
+            await within_deadline(client(url, "POST", "/", body=bytes(1024 * 1024)))
+    assert not isinstance(raised.value, NoConnectionError), "the request may have arrived"

@@ -1,0 +1,146 @@
+"""Resolving and connecting while a name server, or one of a name's addresses, does not work."""
+
+import asyncio
+import socket
+from threading import Event
+
+import pytest
+
+from replog.transport import connector
+from replog.transport.connector import Connector, HostResolver, PeerAddress
+from tests.support.nodes import until
+from tests.support.waiting import DEADLINE_S, within_deadline
+
+FIRST, SECOND = "192.0.2.1", "192.0.2.2"
+PEER = PeerAddress("a.example", 8000, uses_tls=False)
+
+
+class NameServer:
+    def __init__(self):
+        self.addresses = [FIRST]
+        self.error = None
+        self.lookups = 0
+        self.responds = Event()
+        self.responds.set()
+
+    def getaddrinfo(self, *arguments, **options):
+        self.lookups += 1
+        self.responds.wait(DEADLINE_S)
+        if self.error is not None:
+            raise socket.gaierror(self.error, "the lookup failed")
+        return [(None, None, None, "", (address, 0)) for address in 2 * self.addresses]
+
+
+@pytest.fixture
+def names(monkeypatch):
+    names = NameServer()
+    monkeypatch.setattr(socket, "getaddrinfo", names.getaddrinfo)
+    monkeypatch.setattr(connector, "REFRESH_TIMEOUT_S", DEADLINE_S)
+    yield names
+    names.responds.set()
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+async def test_ip_address_is_not_resolved(names, address):
+    assert await HostResolver(address).resolve() == [address]
+    assert names.lookups == 0
+
+
+async def test_changed_address_is_used_at_once(names):
+    resolver = HostResolver(PEER.host)
+    assert await resolver.resolve() == [FIRST]
+    names.addresses = [SECOND]
+    assert await resolver.resolve() == [SECOND]
+
+
+async def test_hanging_lookup_runs_once_and_its_late_result_is_used(names, monkeypatch):
+    resolver = HostResolver(PEER.host)
+    names.responds.clear()
+    with monkeypatch.context() as patch:
+        patch.setattr(connector, "LOOKUP_TIMEOUT_S", 0)
+        for _ in range(3):
+            with pytest.raises(socket.gaierror, match="no name server responded"):
+                await resolver.resolve()
+    names.responds.set()
+    assert await resolver.resolve() == [FIRST]
+    assert names.lookups == 1
+
+
+async def test_known_address_outlasts_an_outage_but_not_the_removal_of_the_name(names):
+    resolver = HostResolver(PEER.host)
+    await resolver.resolve()
+    names.error = socket.EAI_AGAIN
+    assert await resolver.resolve() == [FIRST]
+    for names.error in (socket.EAI_NONAME, socket.EAI_AGAIN):
+        with pytest.raises(socket.gaierror) as raised:
+            await resolver.resolve()
+        assert raised.value.errno == names.error
+
+
+class FakeTransport:
+    def __init__(self):
+        self.responds = asyncio.Event()
+        self.error = None
+        self.is_aborted = False
+
+    def abort(self):
+        self.is_aborted = True
+
+
+@pytest.fixture
+def transports(names, monkeypatch):
+    """The connections to the name's two addresses, which open once `responds` is set."""
+    transports = {FIRST: FakeTransport(), SECOND: FakeTransport()}
+
+    async def connect(peer, new_protocol, address):
+        transport = transports[address]
+        await transport.responds.wait()
+        if transport.error is not None:
+            raise transport.error
+        return transport, new_protocol()
+
+    names.addresses = list(transports)
+    monkeypatch.setattr(connector, "_connect_to_address", connect)
+    monkeypatch.setattr(connector, "NEXT_ADDRESS_DELAY_S", 0)
+    return list(transports.values())
+
+
+async def connect(through=None):
+    transport, _ = await within_deadline((through or Connector()).connect(PEER, asyncio.Protocol))
+    return transport
+
+
+async def test_known_address_is_used_while_a_lookup_hangs(names, transports, monkeypatch):
+    shared = Connector()
+    transports[0].responds.set()
+    await connect(shared)
+    monkeypatch.setattr(connector, "REFRESH_TIMEOUT_S", 0)
+    names.responds.clear()
+    assert await connect(shared) is transports[0]
+
+
+async def test_silent_address_does_not_block_the_next_and_is_closed_if_it_opens(transports):
+    first, second = transports
+    second.responds.set()
+    assert await connect() is second
+    first.responds.set()
+    await until(lambda: first.is_aborted, "the unused connection is closed")
+    assert not second.is_aborted
+
+
+async def test_slow_address_is_awaited_after_the_next_has_failed(transports):
+    first, second = transports
+    second.error = ConnectionRefusedError()
+    second.responds.set()
+    connecting = asyncio.create_task(connect())
+    await until(lambda: second.error.__traceback__, "the second address has refused")
+    first.responds.set()
+    assert await connecting is first
+
+
+async def test_error_of_the_last_address_is_raised_if_all_fail(transports):
+    for transport, error in zip(transports, (TimeoutError, ConnectionRefusedError), strict=True):
+        transport.error = error
+        transport.responds.set()
+    with pytest.raises(ConnectionRefusedError):
+        await connect()
