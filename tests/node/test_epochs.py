@@ -49,8 +49,8 @@ async def test_one_of_two_masters_with_copied_directories_is_superseded(nodes, t
     master = await filled(nodes, "s1", entries=2)
     await nodes.stop("master")
     shutil.copytree(master.directory, tmp_path / "copy")
+    copy = await nodes.master("s1", name="copy")  # It would refuse to start after its original.
     await nodes.master("s1")
-    copy = await nodes.master("s1", name="copy")
     await until(
         lambda: "superseded" in (nodes.running["master"].node.health().status, status(copy)),
         "one master is superseded",
