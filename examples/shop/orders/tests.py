@@ -1,0 +1,74 @@
+"""These tests need no cluster, because an event is only a row until the relay moves it."""
+
+import io
+import json
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
+
+from django.core.management import call_command
+from django.db import OperationalError, connection
+from django.test import TestCase, TransactionTestCase, skipUnlessDBFeature
+
+from orders.models import Order, change_order
+from orders.outbox import Outbox
+
+
+def published():
+    return [json.loads(row.message) for row in Outbox.objects.order_by("id")]
+
+
+class ChangeTests(TestCase):
+    def put(self, key, body, order_id="17"):
+        return self.client.put(f"/orders/{order_id}/changes/{key}", body, "application/json")
+
+    def test_each_change_updates_the_order_and_publishes_an_event(self):
+        self.assertEqual(self.put("a", {"added": 3}).json(), {"version": 1})
+        self.assertEqual(self.put("b", {"added": -1}).json(), {"version": 2})
+        self.assertEqual(self.client.get("/orders/17").json(), {"quantity": 2, "version": 2})
+        self.assertEqual([event["added"] for event in published()], [3, -1])
+        self.assertEqual({row.topic for row in Outbox.objects.all()}, {"shop/order/17"})
+
+    def test_retry_changes_nothing(self):
+        for _ in range(2):
+            self.assertEqual(self.put("a", {"added": 3}).json(), {"version": 1})
+        self.assertEqual(len(published()), 1)
+
+    def test_key_of_another_change_is_refused(self):
+        self.put("a", {"added": 3})
+        self.assertEqual(self.put("a", {"added": 4}).status_code, 409)
+
+    def test_bad_request_stores_nothing(self):
+        for body in ("{", [], {}, {"added": None}, {"added": 1.5}, {"added": True}):
+            self.assertEqual(self.put("a", body).status_code, 400, body)
+        self.assertEqual(self.put("a", {"added": 1}, order_id="x" * 300).status_code, 400)
+        for added in (-1, 10**30):
+            self.assertEqual(self.put("a", {"added": added}).status_code, 409)
+        self.assertEqual(self.client.get("/orders/17").status_code, 404)
+        self.assertEqual(published(), [])
+
+    def test_change_is_rolled_back_if_its_event_cannot_be_stored(self):
+        with patch("orders.outbox.publish", side_effect=OperationalError), self.assertLogs():
+            self.assertEqual(self.put("a", {"added": 3}).status_code, 503)
+        self.assertFalse(Order.objects.exists())
+
+    def test_republished_events_keep_their_ids_and_their_order(self):
+        for key in "cba":
+            self.put(key, {"added": 1})
+        original = published()
+        Outbox.objects.all().delete()
+        call_command("republish_events", stdout=io.StringIO())
+        self.assertEqual(published(), original)
+
+
+@skipUnlessDBFeature("has_select_for_update")  # SQLite locks the whole database instead.
+class ConcurrencyTests(TransactionTestCase):
+    def test_concurrent_changes_publish_their_events_in_order(self):
+        def change(number):
+            try:
+                change_order("17", f"key-{number}", 1)
+            finally:
+                connection.close()
+
+        with ThreadPoolExecutor(8) as threads:
+            list(threads.map(change, range(40)))
+        self.assertEqual([event["version"] for event in published()], list(range(1, 41)))
