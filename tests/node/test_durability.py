@@ -81,6 +81,7 @@ async def test_restart_loads_what_each_disk_effect_has_stored(drive, role, has_f
     await check.perform(effects.StoreLogId(LOG_ID), log_id=LOG_ID)
     for urls in (("b", "a"), ("a",)):
         await check.perform(effects.StoreMemberUrls(urls), member_urls=urls)
+    await check.perform(effects.StoreDivergence("the logs differ"), divergence="the logs differ")
 
     # Without failover, a membership record holds only the log start.
     voters = tuple(Member(name, name, name, has_vote=True) for name in (own_id, "b", "c"))
@@ -128,7 +129,9 @@ async def test_restart_loads_what_each_disk_effect_has_stored(drive, role, has_f
     await check.perform(
         repair, report, repaired, events.RepairStored(damage), damage=(), visible_id=3
     )
-    await check.perform(effects.Trim(3), trimmed_id=2)
+    await node.perform(effects.StoreDivergence(None))
+    node.disk.settle()  # The removal is not synced either.
+    await check.perform(effects.Trim(3), trimmed_id=2, divergence=None)
 
     assert node.performed | {Persist, effects.PersistBatches} >= set(get_args(DiskEffect))
     assert check.changed_fields == {field.name for field in fields(StoredState)} - {"node_id"}

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from unittest.mock import patch
 
 from replog.core.effects import Stored
+from replog.core.state import LinkPhase
 from tests.simulator import actions, availability, election_faults
 from tests.simulator.clock import UNITS_PER_SECOND, seconds
 from tests.simulator.faults import BLOCK_BYTES
@@ -39,6 +40,10 @@ UNCAPPED_SEEDS = range(5, 2**63, 6)
 """In every sixth history, faults may destroy the last copy of an entry."""
 RECOVERY_SEEDS = range(2, 2**63, 6)
 """Another sixth are recovery histories, which are uncapped too."""
+OLD_DIRECTORY_SEEDS = RECOVERY_SEEDS[::2]
+"""Half of the recovery histories set `World.writes_old_directories`."""
+STRANGER_SEEDS = range(102, 2**63, 5)
+"""A fifth of all kinds of history have a node with another log. No regression seed is among them."""
 HANDLERS = actions.HANDLERS | election_faults.HANDLERS
 
 
@@ -83,6 +88,9 @@ def run(
         profile = replace(profile, actions=profile.actions | SINGLE_VOTER_ACTIONS)
     world = World(random, profile, trace)
     world.add_trace(None, f"seed {seed}: {profile}")
+    world.writes_old_directories = seed in OLD_DIRECTORY_SEEDS
+    if is_default and seed in STRANGER_SEEDS:
+        world.stranger.start()
     try:
         _simulate(world)
     except Exception as error:
@@ -258,6 +266,8 @@ def _check_final_state(world: World) -> None:
         checker.check_disk(node.name)
         if checker.nodes[node.name].is_corrupt:
             raise_violation("P9", f"{node.name} has not repaired its log")
+        if node.core.state.phase is LinkPhase.STREAMING and node.core.divergence:
+            raise_violation("P9", f"{node.name} still reports that {node.core.divergence}")
         if not checker.matches_committed_lines(
             read_lines(node, checker.committed_id), checker.committed_id
         ):

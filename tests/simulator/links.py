@@ -71,4 +71,5 @@ class SimDiallers:
     def _dial(self, index: PeerIndex) -> None:
         if index in self._urls:
             world = self._node.world
-            world.network.dial(self._node, partial(world.node_at, self._urls[index]), index)
+            resolve = partial(world.host_at, self._urls[index], self._node)
+            world.network.dial(self._node, resolve, index)

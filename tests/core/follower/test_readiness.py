@@ -53,3 +53,18 @@ def test_refusal_by_another_node_than_the_master_changes_nothing():
 def test_refusal_for_another_cause_leaves_the_node_ready():
     node = refused_node(message=Refusal(RefusalKind.STALE_EPOCH, "the master was replaced"))
     assert node_condition(node.core, None) == Condition("no-master")
+
+
+@pytest.mark.parametrize("event", [ev.Ticked(1), ev.StopRequested()], ids=["killed", "stopped"])
+def test_divergence_survives_restarts_until_a_master_matches_the_log(event):
+    node = refused_node()
+    node.deliver(event)
+    assert node_condition(node.boot().core, None).detail == "diverged"
+    node.follow("c", 3).tick()
+    assert not node_condition(node.boot().core, None).reasons
+
+
+def test_refusal_by_a_master_that_doubts_its_log_is_not_stored():
+    node = refused_node("")
+    node.tick()
+    assert not node_condition(node.boot().core, None).reasons

@@ -141,7 +141,10 @@ def test_read_index_waits_for_the_first_commit_of_the_epoch() -> None:
 
 @pytest.mark.parametrize(
     ("event", "wait"),
-    [(ev.Received("to a", LogReport(GENESIS, 0)), 6), (ev.Received("from c", Heartbeat(3)), 7)],
+    [
+        (ev.Received("to a", LogReport(GENESIS, 0)), 6),
+        (ev.Received("from c", Heartbeat(3, log_id="log")), 7),
+    ],
     ids=["as leader", "as follower"],
 )
 def test_deferred_read_keeps_its_deadline(event, wait) -> None:

@@ -20,7 +20,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from replog.core.effects import Effect
-from replog.core.events import Event, Ticked
+from replog.core.events import BytesReceived, Event, Received, Ticked
 from tests.simulator.rules.elections import ElectionRules
 from tests.simulator.rules.leadership import LeadershipRules
 from tests.simulator.rules.process import ObservedProcess
@@ -28,6 +28,7 @@ from tests.simulator.rules.progress import ProgressRules
 from tests.simulator.rules.promises import PromiseRules
 from tests.simulator.rules.reads import ReadRules
 from tests.simulator.rules.single_voter import SingleVoterRules
+from tests.simulator.stranger import STRANGER_EPOCH
 
 if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
@@ -53,6 +54,10 @@ class RuleChecker:
         if type(event) is Ticked and not effects and not self._node.is_leading:
             process.now = event.now  # A quarter of all steps are such idle ticks.
             return
+        if type(event) is Received and self._is_from_stranger(event):
+            rule = "a node ignores the epoch of another log"
+            process.require(self._node.core.epoch < STRANGER_EPOCH, rule, event)
+            event = BytesReceived(event.link, 1)  # Its content must justify no effect.
         process.observe(event)
         promises.observe(event)
         elections.observe(event)
@@ -86,6 +91,10 @@ class RuleChecker:
         elections.check_reaction(event)
         if single_voter is not None:
             single_voter.check_reaction()
+
+    def _is_from_stranger(self, event: Received) -> bool:
+        link = self._node.links.get(event.link)  # An injected message has no link.
+        return link is not None and link.end.peer.host is self._node.world.stranger
 
     def check_idle(self) -> None:
         """Check a process that has no write or read in flight, and is not stopping."""

@@ -280,7 +280,8 @@ class ElectionRules:
         process, message = self._process, event.message
         match message:
             case Heartbeat(epoch=epoch, step_down_cause="") | Welcome(epoch=epoch):
-                if event.link in process.dialled_links or not self._node.is_leading:
+                is_dialled = event.link in process.dialled_links
+                if is_dialled or not self._node.is_leading or message.log_id != process.log_id:
                     return
             case VoteRequest(is_pre_vote=False, epoch=epoch):
                 is_uncast = epoch == process.epoch and not process.vote

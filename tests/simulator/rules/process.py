@@ -233,6 +233,7 @@ class ObservedProcess:
             case StoreTailLoss(is_resolved) if self.node.core.single_voter is None:
                 uses_elections = self.has_had_voters or self.has_stored_vote
                 self.has_lost_tail = not is_resolved and uses_elections
+                self.needs_recovery &= not is_resolved
             case StoreTailLoss(is_resolved):
                 self.needs_recovery = not is_resolved
                 self.accepts_loss &= not is_resolved

@@ -14,7 +14,7 @@ from replog.core.events import LinkId, PeerIndex
 from replog.core.failure_detector import FailureDetector, PeerHealth
 from replog.core.messages import Hello, LogReport, ProbeResponse
 from replog.core.timeouts import DEFAULT_TIMEOUTS, Timeouts
-from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, NodeId, Position, Tick, ticks
+from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId, NodeId, Position, Tick, ticks
 
 SEND_WINDOW_BYTES_DEFAULT = 4 * 1024 * 1024
 """The default limit of unacknowledged bytes per follower: about 10 ms of writes on a fast disk."""
@@ -63,7 +63,9 @@ class Remote:
         url: its address for clients.
         peer_url: its address for other nodes.
         link: the open outbound link, if any.
-        hello: its first message on that link; None until it arrives.
+        hello: its first message on that link; None until it arrives. It is also None if the node
+            holds another log, so that it is not asked for votes or repairs.
+        node_id, log_id: what the node at this address last reported, whichever log it holds.
         last_contact_at: when the link was opened or last received anything.
         is_joining: an operator is adding it, and it is not a member yet.
         is_seed: it is configured but not a member; a member may have moved to its address.
@@ -74,6 +76,8 @@ class Remote:
     peer_url: str
     link: LinkId | None = None
     hello: Hello | None = None
+    node_id: NodeId | None = None
+    log_id: LogId | None = None
     last_contact_at: Tick = Tick(0)
     is_joining: bool = False
     is_seed: bool = False
