@@ -43,7 +43,7 @@ RECOVERY_SEEDS = range(2, 2**63, 6)
 OLD_DIRECTORY_SEEDS = RECOVERY_SEEDS[::2]
 """Half of the recovery histories set `World.writes_old_directories`."""
 STRANGER_SEEDS = range(102, 2**63, 5)
-"""A fifth of all kinds of history have a node with another log. No regression seed is among them."""
+"""A fifth of all histories have a node with another log. No regression seed is among them."""
 HANDLERS = actions.HANDLERS | election_faults.HANDLERS
 
 
