@@ -8,6 +8,7 @@ import pytest
 
 from replog.cli.commands import members
 from tests.cli.scripted_node import ScriptedResponse, scripted_node, unreachable_node
+from tests.support.names import resolve_only_loopback
 
 NEW = "http://127.0.0.1:1"
 
@@ -28,6 +29,15 @@ def refusal(name, status):
     return ScriptedResponse(body.encode(), status)
 
 
+@pytest.fixture(autouse=True)
+def _no_name_server(monkeypatch):
+    resolve_only_loopback(monkeypatch)
+
+
+def health(url, status="ok", role="secondary", **fields):
+    return json.dumps({"role": role, "status": status, "node_id": url[-4:], **fields}).encode()
+
+
 @pytest.fixture
 def clock(monkeypatch):
     """Make each pause of the command take ten seconds of virtual time."""
@@ -45,6 +55,7 @@ def request_lines(node):
 def test_members_prints_a_row_per_node(node):
     copy = row("http://b", vote=False, lag=12)
     node.responses = [nodes(row("http://a", master=True), copy, row("http://c", lag=None))]
+    node.default_health = health("http://a", role="master")
     result = node.run("members", "list")
     assert [line.split("\t") for line in result.stdout.splitlines()] == [
         ["NODE", "ROLE", "VOTE", "HEALTH", "LAG"],
@@ -65,13 +76,46 @@ def test_members_skips_an_empty_member_while_there_is_no_master(node):
         problem = b'{"type":"/problems/not-ready","status":503,"nodes":[]}'
         empty.responses = [ScriptedResponse(problem, status=503)]
         node.responses = [nodes(row(node.url), row(empty.url))]
+        for one in (node, empty):
+            one.default_health = health(one.url, "no-master")
         result = node.run("members")
     assert (result.exit_code, empty.url in result.stdout) == (0, True), result.stderr
 
 
-def test_members_suggests_failover_for_a_fixed_master(node):
-    node.responses = [nodes(row("http://a", master=True), number=None)]
-    assert "--failover on" in node.run("members").stderr
+@pytest.mark.parametrize(
+    ("has_master", "failover", "note"),
+    [
+        (True, False, "failover is disabled"),
+        (True, True, "failover becomes active"),
+        (True, None, "failover is not active"),
+        (False, None, "no reachable node knows a master"),
+    ],
+)
+def test_members_says_why_there_is_no_membership(node, has_master, failover, note):
+    node.responses = [nodes(row(node.url, master=has_master), number=None, failover=failover)]
+    node.default_health = health(node.url)
+    assert node.run("members").stderr.startswith(note)
+
+
+def listed_states(node):
+    return [line.split("\t")[3] for line in node.run("members").stdout.splitlines()[1:]]
+
+
+def test_members_shows_the_state_that_each_node_reports(node):
+    refused = unreachable_node()
+    with scripted_node() as full:
+        links = [{"url": refused.url, "link": "diverged"}]
+        node.default_health = health(node.url, "damaged", "master", secondaries=links)
+        full.default_health = health(full.url, "disk-full")
+        node.responses = [nodes(row(node.url, master=True), row(full.url), row(refused.url))]
+        assert listed_states(node) == ["damaged", "disk-full", "diverged"]
+
+
+def test_members_does_not_call_a_master_healthy_that_it_could_not_ask(node):
+    master = unreachable_node()
+    node.default_health = health(node.url)
+    node.responses = [nodes(row(master.url, master=True), row(node.url))]
+    assert listed_states(node) == ["not-checked", "healthy"]
 
 
 def test_add_waits_until_the_new_node_is_a_voter(node):

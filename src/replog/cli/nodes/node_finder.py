@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -75,6 +77,18 @@ class NodeFinder:
                     if (report := self._fetch_at(given_url)).status.node_id == member.node_id:
                         return report
         raise max(errors, key=is_rejection)
+
+    def fetch_all(self, urls: Iterable[str]) -> list[replog.NodeStatus | CommandError]:
+        """Query these nodes concurrently, and return the health or the failure of each."""
+
+        def fetch_status(url: str) -> replog.NodeStatus | CommandError:
+            try:
+                return self.fetch(url).status
+            except CommandError as error:
+                return error
+
+        with ThreadPoolExecutor(max_workers=16) as pool:
+            return list(pool.map(fetch_status, urls))
 
     def _fetch_at(self, url: str) -> HealthReport:
         try:
