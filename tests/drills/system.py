@@ -47,7 +47,9 @@ class System:
         disk_size: The size of a tmpfs for each node's data, such as "8m". It requires root.
         create_backup: Returns the backup program, if it is not the timer with a directory.
         deployment: Sets up the cluster in place of `replog init` and `replog join`.
-        release: The earlier version that all machines have at first.
+        release: The earlier version that the machines have at first.
+        release_on: The letters of the machines that have it, if not all do. A machine that
+            replaces one of them has the current version.
 
     Attributes:
         a, b, c, d, e: The machines. `d` and `e` are spares.
@@ -65,6 +67,7 @@ class System:
         create_backup: Callable[[System], Program] | None = None,
         deployment: PreviousDeployment | None = None,
         release: str | None = None,
+        release_on: str | None = None,
     ) -> None:
         self.has_failover = failover
         self._is_single = is_single
@@ -75,8 +78,9 @@ class System:
         self.site = Site(directory)
         if release is not None:
             self.site.releases[release] = extract_previous_release(release)
-            for machine in self.site.machines.values():
-                machine.installed_release.write_text(release)
+            names = [f"{letter}.example" for letter in release_on or ""] or self.site.machines
+            for name in names:
+                self.site.machines[name].installed_release.write_text(release)
         self.machines = [self.site.machines[f"{name}.example"] for name in NODE_NAMES]
         self.a, self.b, self.c, self.d, self.e = self.machines
         self.workstation = self.site.machines["workstation"]
