@@ -3,7 +3,7 @@
 DISK. A public file may be served to anyone, because none of them contains an entry.
 
     key                            the private key                              private
-    place                          how far the log has been read                private
+    place                          the id, hash and time of the last entry      private
     gaps                           the entries that have a placeholder leaf     private
     erased                         the erased entries that were accepted        private
     verifier-key                   the public key                               public
