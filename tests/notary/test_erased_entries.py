@@ -16,7 +16,7 @@ from replog.storage.format.lines import parse_time
 from tests.cli.runner import invoke
 from tests.http.schema_check import api_schemas, schema_violations
 from tests.support.cluster import MASTER, ProcessCluster, call
-from tests.support.previous_release import extract_previous_release
+from tests.support.previous_release import RELEASE_COMMITS, extract_previous_release
 from tests.support.waiting import wait_until
 
 
@@ -159,9 +159,25 @@ def test_export_of_an_erased_topic_fails_and_names_the_entries(log, tmp_path):
     assert (result.exit_code, "entries 4, 6 were erased" in result.stderr) == (1, True)
 
 
+@pytest.mark.parametrize("option", ["--topic=orders", "--where=a!=b"])
+def test_filtered_export_discloses_no_entry_next_to_the_period(log, tmp_path, option):
+    period = ["--since", log.times[7], "--until", log.times[8]]
+
+    result = export(log, tmp_path / "export", *period, option)
+
+    assert result.stderr.endswith("has 1 entry, with ids from 7 to 7\n"), result.output
+
+
+def test_export_by_condition_names_the_erased_entries_that_may_have_matched(log, tmp_path):
+    result = export(log, tmp_path / "export", "--where", "erased!=true")
+
+    assert (result.exit_code, "entries 3 to 4, 6 were erased" in result.stderr) == (0, True)
+
+
 @pytest.mark.slow
-def test_verifier_of_the_first_release_accepts_exports_from_before_and_after(log, tmp_path):
-    verifier = runpy.run_path(extract_previous_release("1.0.0") / "replog/notary/verify.py")
+@pytest.mark.parametrize("version", RELEASE_COMMITS)
+def test_released_verifier_accepts_exports_from_before_and_after(log, tmp_path, version):
+    verifier = runpy.run_path(extract_previous_release(version) / "replog/notary/verify.py")
     assert export(log, tmp_path / "later").exit_code == 0
 
     for path, hidden in ((log.directory / "earlier", 0), (tmp_path / "later", 3)):

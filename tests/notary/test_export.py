@@ -1,0 +1,103 @@
+"""Exports and proofs have only what was signed, and say what they lack."""
+
+import shutil
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from replog import NodeStatus
+from replog.cli.output import CommandError
+from replog.cli.proofs.export_selection import ExportSelection
+from replog.notary.errors import NotaryFileError, NotSignedError, TamperingError
+from replog.notary.export import Leaf, write_export
+from replog.notary.proofs import open_notary
+from tests.notary.fake_log import FakeLog, LocalNotary
+
+LOG = FakeLog().append(*"abcd")
+
+
+@pytest.fixture
+def notary(tmp_path):
+    """A notary that has signed the entries 2 to 4, because entry 1 was trimmed."""
+    notary = LocalNotary(tmp_path / "notary")
+    notary.sign(FakeLog(first_id=2).append(*"bcd"))
+    return notary
+
+
+def export(notary, log, is_match=lambda _: True):
+    leaves = [Leaf(*item) for item in log.leaves.items()]
+    prover = open_notary(str(notary.path))
+    path = str(notary.path.with_name("export"))
+    return write_export(prover, leaves, path, is_match=is_match, request="", omissions=[])
+
+
+def test_changed_entry_fails_the_export_although_it_no_longer_matches(notary, tmp_path):
+    with pytest.raises(TamperingError, match="entry 3"):
+        export(notary, FakeLog().append(*"abXd"), lambda leaf: b"X" not in leaf.data)
+    assert [path.name for path in tmp_path.iterdir()] == ["notary"]
+
+
+def test_restored_entry_that_was_never_signed_is_left_out_and_reported(notary):
+    summary = export(notary, LOG)
+    assert summary.first_id == 2
+    assert "1 of the entries were never signed" in summary.omissions[0]
+
+
+@pytest.mark.parametrize(
+    ("entry_id", "leaf", "cause"),
+    [
+        (1, LOG.leaves[1], "never signed"),
+        (2, b'{"id":2,"erased":"%b"}' % LOG.leaf_hash(2).hex().encode(), "erased"),
+        (5, b'{"id":5}', "not signed yet"),
+    ],
+    ids=["trimmed", "erased", "new"],
+)
+def test_entry_without_signed_text_has_no_proof(notary, entry_id, leaf, cause):
+    with pytest.raises(NotSignedError, match=cause):
+        open_notary(str(notary.path)).prove(entry_id, leaf)
+
+
+def test_checkpoint_with_a_wrong_signature_is_not_given_to_an_auditor(notary, tmp_path):
+    other = LocalNotary(tmp_path / "other")
+    other.sign(FakeLog(first_id=2).append(*"bcd"))
+    shutil.copy(other.path / "checkpoint", notary.path / notary.directory.archived_paths()[0])
+    prover = open_notary(str(notary.path))
+    assert prover.earliest_checkpoint(2, LOG.leaves[2]) == prover.newest
+
+    shutil.copy(other.path / "checkpoint", notary.path)
+    with pytest.raises(NotaryFileError, match="not signed by"):
+        open_notary(str(notary.path))
+
+
+def select(ids, *, served=None, signed_id=4, is_current=True, damage=()):
+    """Select the whole log of a node that claims to have `ids`, and returns `served`."""
+    node = Mock(url="http://127.0.0.1:1")
+    node.is_up_to_date.return_value = is_current
+    node.available_ids.return_value = ids
+    node.health.return_value = NodeStatus(role="master", status="ok", damage=damage)
+    body = b"".join(LOG.leaves[entry_id] + b"\n" for entry_id in served or ids)
+    stream = AsyncMock()
+    stream.read.side_effect = [body, b""]
+    node.client.connections.open = AsyncMock(return_value=stream)
+    return ExportSelection(node, signed_id, since=None, until=None, topic=None, conditions=())
+
+
+@pytest.mark.parametrize(
+    ("ids", "options", "cause"),
+    [
+        (range(2, 5), {}, "entries 1 to 1 were trimmed"),
+        (range(1, 4), {}, "entries 4 to 4 were signed, but are missing"),
+        (range(1, 5), {"signed_id": 3, "served": [4]}, "entries 4 to 4 are not yet signed"),
+        (range(1, 5), {"is_current": False}, "no master confirms"),
+        (range(1, 5), {"damage": (Mock(),)}, "is damaged"),
+    ],
+)
+def test_selection_names_what_the_node_cannot_supply(ids, options, cause):
+    [omission] = select(ids, **options).omissions()
+    assert cause in omission
+
+
+@pytest.mark.parametrize(("served", "missing_id"), [([1, 3, 4], 2), ([1, 2, 3], 4)])
+def test_selection_of_all_topics_fails_if_the_node_withholds_an_entry(served, missing_id):
+    with pytest.raises(CommandError, match=f"did not return entry {missing_id}"):
+        list(select(range(1, 5), served=served).leaves())
