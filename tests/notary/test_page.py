@@ -14,7 +14,9 @@ from tests.support.joined_cluster import JoinedCluster
 from tests.support.units import read_environment
 from tests.support.up import up
 
-AUDIT_LOG = (ROOT / "docs/guides/audit-log.md").read_text()
+APPLICATION_SECTION = re.compile(r"## Record an event before you respond.*?(?=\n## )", re.DOTALL)
+"""The section that test_application.py runs."""
+AUDIT_LOG = APPLICATION_SECTION.sub("", (ROOT / "docs/guides/audit-log.md").read_text())
 CUSTOMERS = (ROOT / "docs/guides/customers.md").read_text()
 COMMAND_AND_OUTPUT = re.compile(r"^    (\S.*)\n(?:\n```text\n([^`]*)\n```)?", re.MULTILINE)
 
