@@ -6,17 +6,21 @@ import re
 import shutil
 import signal
 import subprocess
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
 
+from replog import Client
 from tests.project.source import ROOT
-from tests.support.cluster import clean_environment
+from tests.support.cluster import MASTER, ProcessCluster, clean_environment
 from tests.support.joined_cluster import JoinedCluster
+from tests.support.quiet_server import QuietServer
 from tests.support.tools import needs
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 TEXT = (ROOT / "docs/guides/other-languages.md").read_text()
 PROGRAMS = {
@@ -28,12 +32,11 @@ PROGRAMS = {
 
 
 def save(directory: Path, languages: list[str]) -> None:
-    """Save each program of the page in a separate directory, with the cluster's CA."""
+    """Save each program of the page in a separate directory."""
     for language in languages:
         name, _ = PROGRAMS[language]
         (directory / language).mkdir()
         shutil.copy(ROOT / "examples/languages" / name, directory / language)
-        shutil.copy(directory / "replog-ca.pem", directory / language)
     if "go" in languages:  # gccgo replaces `go run` because its package is a quarter of the size.
         subprocess.run(["gccgo", "-o", "orders", "orders.go"], cwd=directory / "go", check=True)
 
@@ -103,6 +106,8 @@ def test_each_program_appends_once_survives_a_failover_and_resumes(
     with JoinedCluster(tmp_path) as cluster, cluster.client() as client:
         login = cluster.create_token("orders", "append,read")
         save(tmp_path, languages)
+        for language in languages:
+            shutil.copy(tmp_path / "replog-ca.pem", tmp_path / language)
         with running(tmp_path, languages, "untrusted", login, trusts_ca=False) as outputs:
             wait_for_error("certificat", outputs)
         with running(tmp_path, languages, "first", login) as outputs:
@@ -123,3 +128,90 @@ def test_each_program_appends_once_survives_a_failover_and_resumes(
             )
             assert [stored[0] in first[0], stored[1] in first[1], len(first)] == [True, True, 2]
             assert [stored[2] in second[0], len(second)] == [True, 1]
+
+
+class FailingNode(BaseHTTPRequestHandler):
+    """Fails in the way that the first segment of the path names."""
+
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.respond(429 if self.path.startswith("/limited/") else 200)
+
+    def do_GET(self) -> None:
+        if self.path.startswith("/hung/"):
+            self.respond(200, missing_bytes=1)
+            self.rfile.read()  # This returns when the program disconnects.
+        else:  # An isolated node reports its lag only if it is asked to.
+            self.respond(503 if "max_lag_ms=" in self.path else 200)
+
+    def respond(self, status: int, missing_bytes: int = 0) -> None:
+        self.send_response(status)
+        self.send_header("Content-Length", str(2 + missing_bytes))
+        self.send_header("Connection", "close")
+        self.send_header("Retry-After", "1")
+        self.send_header("Log-Next", "1")
+        self.end_headers()
+        self.wfile.write(b"[]")
+
+
+@pytest.fixture
+def failing_url() -> Iterator[str]:
+    with QuietServer(("127.0.0.1", 0), FailingNode) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("languages", "faults"),
+    [
+        pytest.param(["js"], ["limited", "isolated"], marks=needs("node")),
+        pytest.param(
+            list(PROGRAMS),
+            ["limited", "isolated", "hung"],
+            marks=[needs("node", "gccgo", "java"), pytest.mark.slow],
+        ),
+    ],
+    ids="-".join,
+)
+def test_each_program_leaves_failing_nodes_and_refuses_another_log(
+    tmp_path: Path, failing_url: str, languages: list[str], faults: list[str]
+) -> None:
+    save(tmp_path, languages)
+    with ProcessCluster(tmp_path, secondaries=0) as cluster, Client(cluster.urls) as client:
+        cluster.start_all()
+        client.append("order 17 placed")
+        urls = [*(f"{failing_url}/{fault}" for fault in faults), *cluster.urls]
+        login = {"REPLOG_URL": ",".join(urls)}
+        with running(tmp_path, languages, "first", login, trusts_ca=False) as outputs:
+            wait_for_error("/limited: 429 ", outputs)
+            wait_for_error("/isolated: 503 ", outputs)
+            wait_for_cursors(tmp_path, 2, outputs)
+            cluster.kill(MASTER)
+            cluster.empty(MASTER)
+            cluster.start_all()
+            wait_for_error("/problems/other-log", outputs)
+
+
+CALLS_WITH_HEADERS = """
+const post = (body, headers) => request('/logs?topic=order-17', { method: 'POST', body, headers })
+await post('placed', { 'If-Match': '"0"' })
+await post('placed', { 'If-Match': '"0"' }).catch(error => console.log(error.status))
+await post('paid', new Headers({ 'Idempotency-Key': 'paid' }))
+await post('paid', [['Idempotency-Key', 'paid']])
+await post('{"message": "shipped"}', { 'Content-Type': 'application/json' })
+"""
+
+
+@needs("node")
+def test_javascript_sends_its_callers_headers_through_a_fixed_masters_secondary(tmp_path) -> None:
+    source = (ROOT / "examples/languages/orders.mjs").read_text()
+    definitions, _ = source.split("\nawait request(")
+    with ProcessCluster(tmp_path, secondaries=1) as cluster, Client(cluster.urls) as client:
+        printed = subprocess.check_output(
+            ["node", "--input-type=module", "--eval", definitions + CALLS_WITH_HEADERS],
+            env=clean_environment({"REPLOG_URL": cluster.start_all().urls[1], "NO_COLOR": "1"}),
+            timeout=DEADLINE_S,
+        )
+        assert printed == b"412\n"
+        assert [one.message for one in client.read(level="master")] == ["placed", "paid", "shipped"]
