@@ -1,9 +1,15 @@
-"""Replicas that share one consumer's work, in order per topic. Set REPLOG_URL, and run several:
+"""Replicas that share one consumer's work, in order per topic. Run several:
 
     .venv/bin/python examples/replicas.py
 
-Each partition is a consumer, such as `mailer:3of8`, that ignores the other topics. The replicas
-count each other through a consumer that does nothing. Safety depends only on the leases.
+REPLOG_URL must list every node. In your copy, set NAME and COUNT, and put your work into `handle`.
+
+Each topic belongs to one partition. A partition is a consumer, such as `mailer:3of8`, that ignores
+the other topics. Each replica also runs a presence consumer, which does nothing, so that the
+replicas can count each other and divide the partitions. They may briefly disagree on their shares.
+That is safe, because only one of them can hold a partition's lease.
+
+A replica exits with an error if the log is restored. Start it again then.
 """
 
 import logging
@@ -12,69 +18,133 @@ import signal
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import dataclass
 from hashlib import sha256
 from threading import Event
 
 from replog import Client, ClientError, Entry, RequestError, UnavailableError, UnreachableError
 
-NAME, COUNT = "mailer", 8
+NAME = "mailer"
+COUNT = 8
+
 PARTITIONS = [f"{NAME}:{number}of{COUNT}" for number in range(COUNT)]
-ME = f"{NAME}:replica.{secrets.token_hex(4)}"
+PRESENCE_PREFIX = f"{NAME}:replica."
+OWN_PRESENCE = PRESENCE_PREFIX + secrets.token_hex(4)
+REBALANCE_INTERVAL_S = 1
+
+logger = logging.getLogger(NAME)
 
 
-def consume(client: Client, name: str, stop: Event) -> None:
-    def handle(entry: Entry) -> None:
-        key = sha256((entry.topic or str(entry.id)).encode())  # Stored offsets depend on this.
-        if PARTITIONS[int.from_bytes(key.digest()) % COUNT] == name:
-            logging.getLogger(NAME).info("handled %d %s", entry.id, entry.topic)  # Your work.
+def handle(entry: Entry) -> None:
+    """Do your work here. Several threads call this, and it is retried if it raises an exception.
 
-    try:  # With a limit on `tries`, later entries would overtake a failed one.
-        client.consume(name, handle, if_new="now" if name == ME else "start", tries=None, stop=stop)
-    except RequestError as error:  # The others delete `ME` if this process was paused.
-        if (name, error.problem.name) != (ME, "unknown-consumer"):
+    The work must be safe to repeat. If a replica is killed or paused, another one handles its
+    latest entries again, and the paused one still finishes its current call when it resumes.
+    """
+    logger.info("handled %d %s", entry.id, entry.topic)
+
+
+def partition_of(entry: Entry) -> str:
+    """Return the entry's partition. The stored offsets depend on this rule, so do not change it."""
+    key = entry.topic or str(entry.id)
+    digest = sha256(key.encode()).digest()
+    return PARTITIONS[int.from_bytes(digest) % COUNT]
+
+
+def consume_partition(client: Client, name: str, stop: Event) -> None:
+    def handle_if_in_partition(entry: Entry) -> None:
+        if partition_of(entry) == name:
+            handle(entry)
+
+    # With a limit on `tries`, later entries would overtake a failed one.
+    client.consume(name, handle_if_in_partition, tries=None, stop=stop)
+
+
+def announce_presence(client: Client, stop: Event) -> None:
+    """Hold the lease that tells the other replicas that this one is alive."""
+    try:
+        client.consume(OWN_PRESENCE, lambda _: None, if_new="now", stop=stop)
+    except RequestError as error:
+        # The others delete the consumer if this process is paused. `run_replica` starts it again.
+        if error.problem.name != "unknown-consumer":
             raise
 
 
-def own_share(client: Client) -> set[str]:
-    """Return the consumers that this replica should run, and delete the dead replicas."""
+def find_live_replicas(client: Client) -> list[str]:
+    """Return the presence consumers of the live replicas in order, and delete those of the dead."""
     replicas = []
-    for other in client.consumers():  # They are sorted, so all replicas get the same list.
-        is_replica = other.name.startswith(f"{NAME}:replica.")
-        if is_replica and other.holder and not other.is_silent:
-            replicas.append(other.name)
-        elif is_replica:
-            with suppress(RequestError):  # Another replica was faster.
-                client.delete_consumer(other.name)
-        elif other.name.startswith(f"{NAME}:") and other.name not in PARTITIONS:
-            raise SystemExit(f"{other.name} belongs to another number of partitions")
-    return {ME, *(PARTITIONS[replicas.index(ME) :: len(replicas)] if ME in replicas else ())}
+    for consumer in client.consumers():
+        if consumer.name.startswith(PRESENCE_PREFIX):
+            if consumer.holder and not consumer.is_silent:
+                replicas.append(consumer.name)
+            else:
+                with suppress(RequestError):  # Another replica may have deleted it first.
+                    client.delete_consumer(consumer.name)
+        elif consumer.name.startswith(f"{NAME}:") and consumer.name not in PARTITIONS:
+            raise SystemExit(f"{consumer.name} belongs to another number of partitions")
+    return sorted(replicas)
+
+
+def own_share(replicas: list[str]) -> set[str]:
+    """Return the consumers that this replica should run. Of n replicas, each takes every nth."""
+    share = {OWN_PRESENCE}
+    if OWN_PRESENCE in replicas:
+        position = replicas.index(OWN_PRESENCE)
+        share.update(PARTITIONS[position :: len(replicas)])
+    return share
+
+
+@dataclass(frozen=True)
+class RunningConsumer:
+    future: Future[None]
+    stop: Event
+
+
+def start_consumer(threads: ThreadPoolExecutor, client: Client, name: str) -> RunningConsumer:
+    stop = Event()
+    if name == OWN_PRESENCE:
+        future = threads.submit(announce_presence, client, stop)
+    else:
+        future = threads.submit(consume_partition, client, name, stop)
+    return RunningConsumer(future, stop)
 
 
 def run_replica(client: Client, stop: Event) -> None:
-    running: dict[str, tuple[Future[None], Event]] = {}
-    threads, share = ThreadPoolExecutor(COUNT + 1), set[str]()
+    """Run this replica's share until `stop` is set.
+
+    If a consumer fails, this raises its error. Close the client then, which ends the other threads.
+    """
+    threads = ThreadPoolExecutor(COUNT + 1)
+    running: dict[str, RunningConsumer] = {}
+    share: set[str] = set()
+
     while not stop.is_set():
         with suppress(UnavailableError, UnreachableError):  # Keep the share during an outage.
-            share = own_share(client)
-        for name, (future, ending) in [*running.items()]:
+            share = own_share(find_live_replicas(client))
+        for name, consumer in list(running.items()):
             if name not in share:
-                ending.set()
-            if future.done():
+                consumer.stop.set()
+            if consumer.future.done():
                 del running[name]
-                future.result()  # After an error, closing the client ends the other threads.
+                consumer.future.result()
         for name in share - running.keys():
-            running[name] = threads.submit(consume, client, name, ending := Event()), ending
-        time.sleep(1)
-    for _, ending in running.values():
-        ending.set()
+            running[name] = start_consumer(threads, client, name)
+        time.sleep(REBALANCE_INTERVAL_S)
+
+    for consumer in running.values():
+        consumer.stop.set()
     threads.shutdown()
-    with suppress(ClientError):
-        client.delete_consumer(ME)
+    with suppress(ClientError):  # If this fails, another replica deletes it.
+        client.delete_consumer(OWN_PRESENCE)
+
+
+def main() -> None:
+    logging.basicConfig(level=logging.INFO, format="%(message)s")
+    stop = Event()
+    signal.signal(signal.SIGTERM, lambda *_: stop.set())
+    with suppress(KeyboardInterrupt), Client.from_env() as client:
+        run_replica(client, stop)
 
 
 if __name__ == "__main__":
-    logging.basicConfig(level=logging.INFO, format="%(message)s")
-    stopping = Event()
-    signal.signal(signal.SIGTERM, lambda *_: stopping.set())
-    with suppress(KeyboardInterrupt), Client.from_env() as log:
-        run_replica(log, stopping)
+    main()
