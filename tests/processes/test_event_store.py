@@ -7,12 +7,13 @@ import subprocess
 import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from types import SimpleNamespace
 
 import httpx2
 import pytest
 
-from replog import Client
+from replog import Client, OtherLogError
 from replog.testing import free_ports
 from tests.client.manual import snippets_of
 from tests.project.source import ROOT
@@ -24,6 +25,7 @@ from tests.support.variants import slow_except
 from tests.support.waiting import DEADLINE_S, wait_until
 
 GUIDE = (ROOT / "docs/guides/event-store.md").read_text()
+LOCAL_URLS = "http://127.0.0.1:8000,http://127.0.0.1:8001,http://127.0.0.1:8002"
 WALLETS = ("a", "b", "c")
 PAYMENTS = 60
 
@@ -67,7 +69,7 @@ def test_guide_prints_the_documented_output_each_time(tmp_path, http):
         ProcessCluster(tmp_path, secondaries=0) as cluster,
         service(cluster.start_all(), http, tmp_path / "live.db"),
     ):
-        program = "\n".join(snippets_of(GUIDE)).replace("http://127.0.0.1:8000", cluster.urls[0])
+        program = "\n".join(snippets_of(GUIDE)).replace(LOCAL_URLS, cluster.urls[0])
         for _ in range(2):
             printed = output_of(sys.executable, "-c", program).splitlines()
             assert printed == re.findall(r"print\(.*\) +# (.*)", program)
@@ -79,11 +81,53 @@ def test_read_model_of_the_guide_resumes_from_a_file_and_from_its_variable(tmp_p
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         cluster.start_all()
         program = "\n".join([*snippets_of(GUIDE), "print(list(client.read(after=checkpoint)))"])
-        program = program.replace("http://127.0.0.1:8000", cluster.urls[0])
+        program = program.replace(LOCAL_URLS, cluster.urls[0])
         program = program.replace(":memory:", str(tmp_path / "balances.db"))
         for _ in range(2):
             printed = output_of(sys.executable, "-c", program).splitlines()
             assert printed[-2:] == ["[('account-7', 20)]", "[]"]
+
+
+def test_read_model_of_the_guide_counts_once_if_another_worker_overtakes_it(tmp_path):
+    program = snippets_of(GUIDE)[1].replace(":memory:", str(tmp_path / "balances.db"))
+
+    def run_worker(read):
+        variables = {"client": SimpleNamespace(read=read)}
+        exec(program, variables)
+        with closing(variables["db"]) as db:
+            return db.execute("SELECT cents FROM balances").fetchall()
+
+    def read_and_fall_behind(**options):
+        entries = list(client.read(**options))
+        client.append({"cents": 10}, topic="account-7")
+        assert run_worker(client.read) == [(11,)]
+        return iter(entries)
+
+    with ProcessCluster(tmp_path, secondaries=0) as cluster, Client(cluster.urls) as client:
+        cluster.start_all()
+        client.append({"cents": 1}, topic="account-7")
+        assert run_worker(read_and_fall_behind) == [(11,)]
+        assert run_worker(client.read) == [(11,)]
+
+
+def test_command_of_the_guide_stores_nothing_if_the_log_is_replaced_after_its_read(tmp_path):
+    with ProcessCluster(tmp_path, secondaries=0) as cluster, Client(cluster.urls) as other:
+        variables = {}
+        exec(snippets_of(GUIDE)[0].replace(LOCAL_URLS, cluster.start_all().urls[0]), variables)
+        with variables["client"] as client:
+
+            def read_and_replace_log(**options):
+                entries = list(client.read(**options))
+                cluster.kill(MASTER)
+                cluster.empty(MASTER)
+                cluster.start_all()
+                other.append_many(["a", "b", "c"])
+                return entries
+
+            variables["client"] = SimpleNamespace(read=read_and_replace_log, append=client.append)
+            with pytest.raises(OtherLogError):
+                variables["book"]("account-7", "c4", -20)
+        assert list(other.read(topic="account-7")) == []
 
 
 def test_copy_of_the_service_passes_its_own_tests(tmp_path, monkeypatch):
