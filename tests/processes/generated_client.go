@@ -58,6 +58,9 @@ func main() {
 	read := api.ReadLog(login).MinId(stored.AppendedBatch.Last)
 	page := show("page", read.Limit(2))
 	show("page", read.From(page[1].Id+1).Limit(2))
+	_, response, err := read.Limit(1).Execute()
+	must(err)
+	show("cursor", read.From(response.Header.Get("Log-Next")))
 	show("where", read.Where([]string{"status=paid"}))
 	show("contains", read.Contains("ship"))
 	show("since", read.Since(time.Now().Add(-time.Hour)))
@@ -69,6 +72,14 @@ func main() {
 	fmt.Println("topics", topics[0].Topic)
 	_, _, err = client.ClusterAPI.ReadHealth(login).Execute()
 	must(err)
+
+	// One node is down, so these two get 202.
+	stored, _, err = api.Append(login).AppendRequest(paid).W("all").Timeout(0).Execute()
+	must(err)
+	fmt.Println(stored.Appended.Status, stored.Appended.Log.Id, stored.Appended.GetRequired())
+	stored, _, err = api.Append(login).AppendRequest(replog.ArrayOfBatchEntryAsAppendRequest(&batch)).W("all").Timeout(0).Execute()
+	must(err)
+	fmt.Println(stored.AppendedBatch.Status, stored.AppendedBatch.First, stored.AppendedBatch.Last)
 
 	_, _, err = api.Append(login).AppendRequest(paid).Expect([]string{"0"}).Execute()
 	problem := err.(*replog.GenericOpenAPIError).Model().(replog.Problem)

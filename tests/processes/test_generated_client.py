@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -26,6 +27,7 @@ append 1 true
 batch 2 3
 page [1 2]
 page [3]
+cursor [2 3]
 where [1]
 contains [3]
 since [1 2 3]
@@ -33,6 +35,8 @@ beyond 32 bits []
 latest [3]
 shipped orders
 topics order-17
+pending 4 3
+pending 5 6
 error 412 /problems/precondition-failed
 error 401 /problems/unauthorized
 """
@@ -79,5 +83,7 @@ def test_generated_go_client_appends_reads_and_reports_errors(tmp_path):
     run(["go", "build", "-o", "program", program], source, **go)
     with JoinedCluster(tmp_path) as cluster:
         login = cluster.create_token("orders", "append,read")
+        login["REPLOG_URL"] = cluster.node["a"].url
+        cluster.node["c"].end(signal.SIGTERM)
         trust = {"SSL_CERT_FILE": str(tmp_path / "replog-ca.pem")}
         assert run([source / "program"], source, **login, **trust) == OUTPUT
