@@ -1,6 +1,6 @@
 """The notary's directory: its layout, and durable writes to it.
 
-DISK. A public file may be served to anyone, because none of them contains an entry.
+A public file may be served to anyone, because none of them contains an entry.
 
     key                            the private key                              private
     place                          the id, hash and time of the last entry      private

@@ -1,6 +1,6 @@
 """The operator's consent to erased entries.
 
-DISK. An erased entry keeps its leaf hash, so it matches the signed tree. Safety: without consent to
+An erased entry keeps its leaf hash, so it matches the signed tree. Safety: without consent to
 each id, an administrator could destroy any entry and the notary would keep signing.
 """
 

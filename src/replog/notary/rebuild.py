@@ -1,6 +1,6 @@
 """Rebuild the notary's tiles from the log after they were lost or damaged.
 
-NETWORK. The new tiles are written to a staging directory, and replace the old ones only if they
+The new tiles are written to a staging directory, and replace the old ones only if they
 give the signed root. A log that was tampered with therefore cannot destroy the evidence.
 """
 

@@ -1,6 +1,6 @@
 """Serve the notary's public files and its metrics with the node's HTTP server.
 
-NETWORK. The server has a thread of its own, so that hashing and fsync do not delay responses.
+The server has a thread of its own, so that hashing and fsync do not delay responses.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Run a notary: the signing loop, the witnesses and the metrics.
 
-NETWORK. Each witness is asked in a task of its own, so a slow one delays neither signing nor the
+Each witness is asked in a task of its own, so a slow one delays neither signing nor the
 other witnesses.
 """
 

@@ -1,6 +1,6 @@
 """The notary's key and checkpoints: verified when they are loaded, and archived when signed.
 
-DISK. The caller holds the directory's lock.
+The caller holds the directory's lock.
 """
 
 from __future__ import annotations

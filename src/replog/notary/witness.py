@@ -1,6 +1,6 @@
 """Ask a witness to cosign the newest checkpoint (c2sp.org/tlog-witness).
 
-NETWORK. A witness remembers the last tree that it cosigned, and cosigns only trees that extend it.
+A witness remembers the last tree that it cosigned, and cosigns only trees that extend it.
 """
 
 from __future__ import annotations
