@@ -17,10 +17,11 @@ from contextlib import suppress
 EXIT_POLL_S = 0.001
 EXIT_POLLS_MAX = 2000
 """A fork waits about two seconds at most, which lets a running probe end."""
+THREAD_NAME = "replog-watcher"
 
 
 class _TimerThread:
-    """Unlike a `threading.Timer`, it does not make the caller wait until the thread runs."""
+    """The state of one timer, which another thread or a signal handler may wake."""
 
     def __init__(self, is_needed: Callable[[], bool]) -> None:
         self.is_needed = is_needed
@@ -53,9 +54,13 @@ _native_timers: set[_TimerThread] = set()
 
 
 def start_timer(
-    delay_s: float, callback: Callable[[], None], *, is_needed: Callable[[], bool]
+    delay_s: float, callback: Callable[[], None], *, is_needed: Callable[[], bool], may_log: bool
 ) -> None:
     """Call `callback` in another thread after `delay_s`, or sooner if `is_needed` returns False.
+
+    Args:
+        may_log: use a `threading.Thread`, although the caller then waits until it runs. Before
+            Python 3.13, any other thread that logs stays in `threading.enumerate()` forever.
 
     Raises:
         RuntimeError: no thread can be started.
@@ -66,7 +71,11 @@ def start_timer(
         return
     _forget_exited_timers()
     timer = _TimerThread(is_needed)
-    _thread.start_new_thread(timer.run, (delay_s, callback))
+    arguments = (delay_s, callback)
+    if may_log:
+        threading.Thread(target=timer.run, args=arguments, name=THREAD_NAME, daemon=True).start()
+    else:
+        _thread.start_new_thread(timer.run, arguments)
     if inspect.isbuiltin(_thread.start_new_thread):  # eventlet replaces it.
         _native_timers.add(timer)
 
@@ -87,7 +96,7 @@ def _forget_exited_timers() -> None:
 
 
 def _end_unneeded_timers() -> None:
-    if threading.active_count() > 1:
+    if sum(thread.name != THREAD_NAME for thread in threading.enumerate()) > 1:
         return  # Python warns anyway, and the other threads may keep starting timers.
     for _ in range(EXIT_POLLS_MAX):
         if not wake_unneeded_timers():
