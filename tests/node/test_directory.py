@@ -202,6 +202,32 @@ async def test_emptied_master_refuses_appends_until_it_is_restored(nodes):
         await restore(nodes.url("s1"), str(master.directory))
 
 
+@pytest.mark.parametrize("past", ["secondary", "voter", "master"])
+def test_lost_tail_is_recorded_only_if_the_node_may_have_counted_for_a_commit(tmp_path, past):
+    def open_as_secondary():
+        disk = PosixFilesystem()
+        return open_directory(disk, str(tmp_path), role=Role.SECONDARY, take_over=False)
+
+    directory = open_as_secondary()
+    log_id = LogId("a" * 32)
+    directory.update_state(
+        log_id=log_id,
+        enables_failover=True,
+        epoch=Epoch(1),
+        epoch_owner=directory.state.node_id if past == "master" else NodeId("another/1"),
+        membership_number=1 if past == "voter" else 0,
+    )
+    directory.log.set_log_id(log_id)
+    directory.log.append((), epoch=Epoch(1), committed_id=EntryId(0), time_ms=1)
+    directory.log.sync()
+    directory.close()
+    (tmp_path / "marks").unlink()
+    directory = open_as_secondary()
+    directory.close()
+    assert directory.log.warnings
+    assert directory.state.is_loss_unsettled is (past != "secondary")
+
+
 def test_failover_directory_opens_in_either_role(tmp_path):
     path = str(tmp_path / "data")
     disk = PosixFilesystem()
