@@ -111,6 +111,15 @@ def test_members_shows_the_state_that_each_node_reports(node):
         assert listed_states(node) == ["damaged", "disk-full", "diverged"]
 
 
+def test_members_ignores_the_links_of_a_replaced_master(node):
+    with scripted_node() as replaced:
+        links = [{"url": node.url, "link": "refused"}]
+        replaced.default_health = health(replaced.url, "superseded", "master", secondaries=links)
+        node.default_health = health(node.url, role="master")
+        node.responses = [nodes(row(node.url, master=True), row(replaced.url))]
+        assert listed_states(node) == ["healthy", "superseded"]
+
+
 def test_members_does_not_call_a_master_healthy_that_it_could_not_ask(node):
     master = unreachable_node()
     node.default_health = health(node.url)
