@@ -104,11 +104,6 @@ def test_lost_tiles_or_a_new_notary_do_not_replace_the_consent(log, notary, tmp_
 
 
 @pytest.mark.slow
-def test_accept_erased_needs_once(log, notary):
-    assert invoke("notary", notary, "--url", log.url, "--accept-erased").exit_code == 2
-
-
-@pytest.mark.slow
 def test_erased_entry_cannot_be_proved(log, notary):
     result = invoke("prove", 3, "--notary", notary, "--url", log.url)
 

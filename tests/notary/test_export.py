@@ -69,7 +69,7 @@ def test_checkpoint_with_a_wrong_signature_is_not_given_to_an_auditor(notary, tm
         open_notary(str(notary.path))
 
 
-def select(ids, *, served=None, signed_id=4, is_current=True, damage=()):
+def select(ids, *, served=None, signed_id=4, is_current=True, damage=(), tail=b""):
     """Select the whole log of a node that claims to have `ids`, and returns `served`."""
     node = Mock(url="http://127.0.0.1:1")
     node.is_up_to_date.return_value = is_current
@@ -77,7 +77,7 @@ def select(ids, *, served=None, signed_id=4, is_current=True, damage=()):
     node.health.return_value = NodeStatus(role="master", status="ok", damage=damage)
     body = b"".join(LOG.leaves[entry_id] + b"\n" for entry_id in served or ids)
     stream = AsyncMock()
-    stream.read.side_effect = [body, b""]
+    stream.read.side_effect = [body + tail, b""]
     node.client.connections.open = AsyncMock(return_value=stream)
     return ExportSelection(node, signed_id, since=None, until=None, topic=None, conditions=())
 
@@ -101,3 +101,8 @@ def test_selection_names_what_the_node_cannot_supply(ids, options, cause):
 def test_selection_of_all_topics_fails_if_the_node_withholds_an_entry(served, missing_id):
     with pytest.raises(CommandError, match=f"did not return entry {missing_id}"):
         list(select(range(1, 5), served=served).leaves())
+
+
+def test_selection_fails_if_the_response_ends_within_an_entry():
+    with pytest.raises(CommandError, match="was cut off"):
+        list(select(range(1, 5), served=[1], tail=b'{"id":2,').leaves())

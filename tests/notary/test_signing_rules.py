@@ -1,14 +1,17 @@
 """What the notary refuses to sign, and what it keeps when a node or its own disk fails."""
 
+import asyncio
 import shutil
 import stat
 from contextlib import contextmanager
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
+from replog.notary.checkpoints import Signature
 from replog.notary.errors import NotaryFileError, TamperingError, TransientNotaryError
 from replog.notary.merkle import PLACEHOLDER_LEAF, TILE_WIDTH
+from replog.notary.service import NotaryService
 from replog.testing import free_ports
 from tests.cli.runner import invoke
 from tests.notary.fake_log import FakeLog, LocalNotary
@@ -135,6 +138,12 @@ def test_consent_covers_only_the_entries_that_were_erased_then(log, notary):
     assert notary.size == 3
 
 
+def test_accept_erased_needs_once(notary, monkeypatch):
+    monkeypatch.setattr(NotaryService, "run_forever", AsyncMock())
+    url = f"http://127.0.0.1:{free_ports(1)[0]}"
+    assert invoke("notary", notary.path, "--url", url, "--accept-erased").exit_code == 2
+
+
 def test_consent_is_not_stored_if_a_later_entry_was_changed(log, notary):
     forged = FakeLog("erased").append_erased(log.leaf_hash(1)).seal().append("b", "X")
     with pytest.raises(TamperingError, match="entry 3 is not the one"):
@@ -213,3 +222,41 @@ def test_private_key_is_not_created_in_a_data_directory(tmp_path):
     (tmp_path / "segments").mkdir()
     result = invoke("notary", tmp_path, "--once", "--url", f"http://127.0.0.1:{free_ports(1)[0]}")
     assert (result.exit_code, (tmp_path / "key").exists()) == (1, False)
+
+
+# --- witnesses and alerts -------------------------------------------------------------------------
+
+
+def test_late_cosignature_does_not_bring_back_an_older_checkpoint(log, notary):
+    older = notary.open_store().newest
+    notary.sign(log.append("d"))
+    store = notary.open_store()
+    newest = store.newest
+    for checkpoint in (newest, older):
+        store.add_cosignatures(checkpoint, [Signature("witness", bytes(4), bytes(72))])
+    for name in ("checkpoint", "checkpoints/cosigned"):
+        assert notary.directory.read(name).decode().startswith(newest.text)
+
+
+@pytest.mark.parametrize(("outcome", "requests"), [(None, 1), (TransientNotaryError("down"), 0)])
+def test_witness_renews_its_timestamp_only_while_the_log_can_be_read(
+    notary, monkeypatch, outcome, requests
+):
+    monkeypatch.setattr("replog.notary.service.IDLE_COSIGN_INTERVAL_S", 0)
+    signer = AsyncMock()
+    signer.update.side_effect = [outcome, NotaryFileError("the end of the test")]
+    witness = AsyncMock(cosigned_size=3)
+    service = NotaryService(notary.open_store(), signer, [witness], notary.warnings.append)
+    with pytest.raises(NotaryFileError):
+        asyncio.run(service.run_forever(every_s=0))
+    assert witness.cosign.await_count == requests
+
+
+@pytest.mark.parametrize("step", ["update", "cosign"])
+def test_tampering_sets_the_metric_for_the_alert(notary, step):
+    failing = AsyncMock(committed_id=3)
+    getattr(failing, step).side_effect = TamperingError("changed")
+    service = NotaryService(notary.open_store(), failing, [failing], notary.warnings.append)
+    with pytest.raises(TamperingError):
+        asyncio.run(service.run_once())
+    assert service.metrics.get_sample_value("replog_notary_forked") == 1

@@ -139,6 +139,7 @@ def test_each_witness_signs_once_and_another_tree_stops_the_notary(url, tmp_path
         ([(403, "")], 1),
         ([(404, "")], 1),
         ([(200, "no signature\n")], 1),
+        ([(200, Witness().sign(Checkpoint("another tree", 1, bytes(32))))], 1),
     ],
 )
 def test_stale_size_is_retried_and_a_refusal_is_not_tampering(url, tmp_path, responses, code):
