@@ -1,6 +1,7 @@
 """A bit flips on the disk of a deployed node, in an old log that the node has already read."""
 
 import os
+from datetime import timedelta
 from itertools import islice
 
 import pytest
@@ -12,7 +13,8 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-LOG = OldLog(entries=1500, segments=5, users=20)
+LOG = OldLog(entries=1500, segments=5, users=20, age=timedelta(days=1))
+"""Its last segment is too young to be sealed, so one corruption is in the active segment."""
 
 READS = (
     (850, lambda client, _: client.read()),  # The response has begun when the node notices.

@@ -3,6 +3,7 @@
 import json
 import re
 from contextlib import closing
+from datetime import timedelta
 from itertools import islice
 
 import pytest
@@ -13,7 +14,8 @@ from tests.support.old_log import OldLog
 from tests.support.previous_release import MixedCluster
 from tests.support.waiting import wait_until
 
-LOG = OldLog(entries=300, segments=10, users=20)
+LOG = OldLog(entries=300, segments=10, users=20, age=timedelta(days=1))
+"""Its last segment is too young to be sealed, so it is never indexed."""
 USER = LOG.entry(2).user
 USER_IDS = [entry.id for entry in LOG if entry.user == USER]
 RECORD = json.dumps({"user": {"id": USER}})

@@ -61,6 +61,9 @@ def test_fixed_master_serves_and_extends_an_old_log(tmp_path):
     log = OldLog(entries=300, segments=10, users=20)
     with ProcessCluster(tmp_path, secondaries=1) as cluster:
         log.write(*(node.data for node in cluster.node.values()))
+        patch(cluster.master, "frequent_retention")
+        last_segment = cluster.master.segment_files()[-1]
         cluster.start_all()
+        wait_until(lambda: b'"seal":true' in last_segment.read_bytes(), "the segment is sealed")
         assert_serves_and_extends(partial(cluster.request, MASTER), log)
         verify(cluster)

@@ -20,6 +20,7 @@ def test_old_nodes_backups_and_the_notary_continue_after_a_weekly_seal(tmp_path,
         def run(*arguments, **options):
             done = replog(*arguments, settings=cluster.client_settings, **options)
             assert done.returncode == 0, done.stdout + done.stderr
+            assert "comparing every entry" not in done.stderr
             return done.stdout
 
         def back_up_and_sign():

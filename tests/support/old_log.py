@@ -8,6 +8,9 @@ depends only on its id and on the `OldLog`, so a test can compute what a read mu
     log.install(cluster.node.values())  # running nodes, also with failover, TLS and tokens
 
 A node then builds its topic index, and refuses topic reads until `GET /topics` succeeds.
+
+A few seconds after its start, the master seals the last segment if that began over a week ago. A
+test that compares files or counts indexed entries avoids this with `age=timedelta(days=1)`.
 """
 
 from __future__ import annotations
