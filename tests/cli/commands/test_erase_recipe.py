@@ -34,6 +34,8 @@ ENCODED_MESSAGES = [
     json.dumps(ADDRESS),
     json.dumps({"body": MESSAGES[0]}),
     f"INFO {MESSAGES[0]}",
+    json.dumps({"user": ADDRESS, "score": float("nan")}),
+    MESSAGES[0][:-1],
     unicodedata.normalize("NFD", ADDRESS),
     "GET /?user=m%C3%BCller%2Bshop%40acme.example",
 ]
@@ -67,7 +69,7 @@ def review(backup, text):
     [
         (ADDRESS, 30 * MESSAGES, OTHER_ADDRESSES),
         ("ller", MESSAGES + ENCODED_MESSAGES, OTHER_ADDRESSES),
-        (r"m\u00fcller", ENCODED_MESSAGES[:3], []),
+        (r"m\u00fcller", ENCODED_MESSAGES[:5], []),
     ],
     ids=["address", "ascii-part", "escaped"],
 )
