@@ -8,9 +8,12 @@ import pytest
 from replog import NodeStatus
 from replog.cli.output import CommandError
 from replog.cli.proofs.export_selection import ExportSelection
+from replog.cli.reading.filters import to_field_conditions
 from replog.notary.errors import NotaryFileError, NotSignedError, TamperingError
 from replog.notary.export import Leaf, write_export
 from replog.notary.proofs import open_notary
+from replog.notary.signing import Signer
+from replog.notary.verify import check_export
 from tests.notary.fake_log import FakeLog, LocalNotary
 
 LOG = FakeLog().append(*"abcd")
@@ -69,7 +72,21 @@ def test_checkpoint_with_a_wrong_signature_is_not_given_to_an_auditor(notary, tm
         open_notary(str(notary.path))
 
 
-def select(ids, *, served=None, signed_id=4, is_current=True, damage=(), tail=b""):
+def test_archived_checkpoint_of_another_history_is_not_used(notary):
+    signed = notary.open_store().newest
+    other = Signer(notary.directory.read("key"), signed.origin).sign(3, bytes(32), seconds=1)
+    notary.directory.write(notary.directory.archived_paths()[0], other.note.encode())
+    assert open_notary(str(notary.path)).earliest_checkpoint(2, LOG.leaves[2]) == signed
+
+
+def test_export_shows_where_the_log_ends_now(notary, tmp_path):
+    notary.sign(FakeLog(first_id=2).append(*"bcde"))
+    export(notary, LOG)
+    verdict = check_export(str(tmp_path / "export"), notary.open_store().verifier.key)
+    assert "the log ended with entry 5" in verdict
+
+
+def select(ids, *, served=None, signed_id=4, is_current=True, damage=(), tail=b"", where=()):
     """Select the whole log of a node that claims to have `ids`, and returns `served`."""
     node = Mock(url="http://127.0.0.1:1")
     node.is_up_to_date.return_value = is_current
@@ -79,7 +96,10 @@ def select(ids, *, served=None, signed_id=4, is_current=True, damage=(), tail=b"
     stream = AsyncMock()
     stream.read.side_effect = [body + tail, b""]
     node.client.connections.open = AsyncMock(return_value=stream)
-    return ExportSelection(node, signed_id, since=None, until=None, topic=None, conditions=())
+    conditions = to_field_conditions(where)
+    return ExportSelection(
+        node, signed_id, since=None, until=None, topic=None, conditions=conditions
+    )
 
 
 @pytest.mark.parametrize(
@@ -101,6 +121,16 @@ def test_selection_names_what_the_node_cannot_supply(ids, options, cause):
 def test_selection_of_all_topics_fails_if_the_node_withholds_an_entry(served, missing_id):
     with pytest.raises(CommandError, match=f"did not return entry {missing_id}"):
         list(select(range(1, 5), served=served).leaves())
+
+
+def test_selection_drops_the_entries_after_the_end_of_its_range():
+    assert [leaf.id for leaf in select(range(1, 5), signed_id=2).leaves()] == [1, 2]
+
+
+def test_unsigned_erased_entry_may_have_matched_a_condition():
+    erased = b'{"id":5,"erased":"%b"}\n' % (b"1" * 64)
+    selection = select(range(1, 6), signed_id=3, served=[4], tail=erased, where=["a=1"])
+    assert "entries 5 to 5 are not yet signed" in selection.omissions()[0]
 
 
 def test_selection_fails_if_the_response_ends_within_an_entry():

@@ -4,6 +4,7 @@ import asyncio
 import shutil
 import stat
 from contextlib import contextmanager
+from dataclasses import replace
 from unittest.mock import AsyncMock, patch
 
 import pytest
@@ -180,6 +181,13 @@ def test_archived_checkpoint_of_another_key_is_ignored(notary, tmp_path):
     assert notary.size == 3
 
 
+def test_edited_checkpoint_is_refused_although_it_names_the_right_key(notary):
+    edited = replace(notary.open_store().newest, size=4)
+    notary.directory.write("checkpoint", edited.note.encode())
+    with pytest.raises(NotaryFileError, match="is not signed by"):
+        notary.open_store()
+
+
 def test_archived_checkpoint_is_never_replaced(log, notary):
     [path] = notary.directory.archived_paths()
     archived = notary.directory.read(path)
@@ -250,6 +258,16 @@ def test_witness_renews_its_timestamp_only_while_the_log_can_be_read(
     with pytest.raises(NotaryFileError):
         asyncio.run(service.run_forever(every_s=0))
     assert witness.cosign.await_count == requests
+
+
+def test_witness_that_has_seen_another_tree_stops_the_service(notary):
+    signer = AsyncMock()
+    signer.update.side_effect = [None, None, NotaryFileError("the service has continued")]
+    witness = AsyncMock(cosigned_size=0)
+    witness.cosign.side_effect = TamperingError("another tree")
+    service = NotaryService(notary.open_store(), signer, [witness], notary.warnings.append)
+    with pytest.raises(TamperingError):
+        asyncio.run(service.run_forever(every_s=0))
 
 
 @pytest.mark.parametrize("step", ["update", "cosign"])

@@ -152,6 +152,23 @@ def test_stale_size_is_retried_and_a_refusal_is_not_tampering(url, tmp_path, res
     assert "signed up to entry" in result.output
 
 
+def test_signature_without_a_time_is_no_cosignature(url, tmp_path):
+    signer = Signer(bytes(32), "witness.example")
+    private = Ed25519PrivateKey.from_private_bytes(signer.seed)
+
+    def sign_only_the_text(checkpoint):
+        value = private.sign(checkpoint.text.encode())
+        return Signature(signer.verifier.name, signer.verifier.plain_id, value).line
+
+    witness = Witness()
+    witness.sign = sign_only_the_text
+    with serve_witness(witness) as at, Client(url) as client:
+        client.append("x")
+        options = ["--url", url, "--once", "--witness", at, signer.verifier.key]
+        result = invoke("notary", tmp_path, *options)
+    assert (result.exit_code, "no valid signature" in result.stderr) == (1, True)
+
+
 def test_proof_uses_the_earliest_cosigned_checkpoint_and_verify_can_require_it(url, tmp_path):
     witness, directory, proof, ids = Witness(), tmp_path / "notary", tmp_path / "proof", []
     with serve_witness(witness) as at, Client(url) as client:
