@@ -7,10 +7,12 @@ from itertools import pairwise
 import pytest
 
 from replog.client.consumer.progress import FAILED_ENTRIES_MAX, ConsumerProgress
-from replog.client.errors import TrimmedError
+from replog.client.consumer.source import ConsumerSource
+from replog.client.errors import OtherLogError, RequestError, TrimmedError
 from replog.client.results import LeasedConsumer
-from replog.core.types import TICK_S
-from tests.core.harness.consumer_world import PROBLEM, ConsumerWorld
+from replog.core.consumers import DeleteConsumer, FailedEntryAction, ResolveFailedEntry
+from replog.core.types import TICK_S, ticks
+from tests.core.harness.consumer_world import PROBLEM, ConsumerWorld, Stream
 
 
 @pytest.fixture(autouse=True)
@@ -367,3 +369,184 @@ def test_stop_during_an_outage_waits_only_if_entries_would_repeat(world, handler
     world.run(9.0)
     assert is_over(process) is not waits
     world.run_until(lambda: is_over(process))
+
+
+# --- events between two steps -----------------------------------------------------------------
+
+
+def run_to_the_end(world, handler, **options):
+    process = world.run_process(handler, until_now=True, **options)
+    world.run_until(lambda: is_over(process))
+    return handler.ids
+
+
+def test_stop_keeps_the_lease_until_the_workers_finish_and_commits_their_entries(world):
+    fill(world, 2)
+    stop = threading.Event()
+    handler = Handler(world, takes_s=2.0)
+    process = world.run_process(handler, workers=2, stop=stop)
+    world.run_until(lambda: len(handler.calls) == 2)
+    stop.set()
+    world.run(1.0)
+    assert world.consumer.holder == process.name
+    world.run_until(lambda: is_over(process))
+    assert (world.handled_id, world.consumer.holder) == (2, "")
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_stop_during_a_handler_starts_no_other_and_marks_nothing_as_failed(world, fails):
+    fill(world, 2)
+    stop = threading.Event()
+    handler = Handler(world, fails=lambda entry: stop.set() or fails)
+    assert run_to_the_end(world, handler, tries=1, stop=stop) == [1]
+    assert (world.handled_id, world.consumer.failed) == (0 if fails else 1, {})
+
+
+def test_until_now_leaves_later_entries_for_the_next_run(world, monkeypatch):
+    fill(world, 1)
+    serve = world.serve
+    delayed = []
+
+    def delay_reads(call, answer):
+        if "from=" in call.request.path:
+            delayed.append((call, answer))
+        else:
+            serve(call, answer)
+
+    monkeypatch.setattr(world, "serve", delay_reads)
+    handler = Handler(world)
+    process = world.run_process(handler, until_now=True)
+    world.run_until(lambda: delayed)
+    fill(world, 1)
+    world.run_until(lambda: min(world.visible_id.values()) == 2)
+    serve(*delayed[0])
+    world.run_until(lambda: is_over(process))
+    assert (handler.ids, world.handled_id) == ([1], 1)
+
+
+def test_workers_run_only_a_bounded_way_ahead_of_a_stuck_entry(world, monkeypatch):
+    monkeypatch.setattr("replog.client.consumer.session.UNCOMMITTED_ENTRIES_MAX", 3)
+    fill(world, 5)
+    handler = Handler(world, fails=lambda entry: entry.id == 1)
+    world.run_process(handler, workers=2)
+    world.run(2.0)
+    assert set(handler.ids) == {1, 2, 3}
+
+
+@pytest.mark.parametrize(("capacity", "after"), [(0, None), (100, lambda: None)])
+def test_entry_that_cannot_become_a_dead_letter_blocks_later_ones(
+    world, monkeypatch, capacity, after
+):
+    monkeypatch.setattr("replog.client.consumer.progress.FAILED_ENTRIES_MAX", capacity)
+    fill(world, 2)
+    handler = Handler(world, fails=lambda entry: True)
+    world.run_process(handler, tries=1, after=after)
+    world.run(2.0)
+    assert handler.ids == [1, 1]
+
+
+@pytest.mark.parametrize("options", [{"after": lambda: 1}, {"topic": "other"}])
+def test_failed_entry_that_cannot_be_retried_stays_on_the_list(world, options):
+    fill(world, 1, "order")
+    run_to_the_end(world, Handler(world, fails=lambda entry: True), tries=1)
+    assert run_to_the_end(world, Handler(world), **options) == []
+    assert world.consumer.failed.keys() == {1}
+
+
+def test_retry_does_not_deliver_the_next_match_in_place_of_the_failed_entry(world, monkeypatch):
+    fill(world, 2, "order", "other")
+    run_to_the_end(world, Handler(world, fails=lambda entry: entry.id == 1), tries=1)
+    line = world.line
+    monkeypatch.setattr(world, "line", lambda entry_id: line(2))  # The node applies the filter.
+    assert run_to_the_end(world, Handler(world), topic="other") == []
+
+
+def test_entry_that_is_dismissed_while_it_waits_for_its_retry_is_not_delivered(world):
+    fill(world, 2)
+    run_to_the_end(world, Handler(world, fails=lambda entry: True), tries=1)
+    handler = Handler(world, takes_s=4.0)
+    process = world.run_process(handler, until_now=True)
+    world.run_until(lambda: handler.calls)
+    world.send_as_operator(ResolveFailedEntry(2, FailedEntryAction.DISMISS))
+    world.run_until(lambda: is_over(process))
+    assert handler.ids == [1]
+
+
+def test_until_now_waits_for_the_retries_of_its_workers(world):
+    fill(world, 2, "order")
+    run_to_the_end(world, Handler(world, fails=lambda entry: True), tries=1)
+    assert run_to_the_end(world, Handler(world, takes_s=1.0), workers=2) == [1, 2]
+
+
+def test_idle_offset_stops_before_a_match_that_the_stream_has_not_delivered(world, monkeypatch):
+    monkeypatch.setattr(Stream, "read", lambda stream: stream.process.pause(60.0))
+    world.run_process(Handler(world), topic="order")
+    world.run(1.0)
+    fill(world, 2, "other", "order")
+    world.run(7.0)
+    assert world.handled_id == 1
+
+
+def test_entries_that_were_read_before_a_trim_are_still_delivered(world, monkeypatch):
+    monkeypatch.setattr("replog.client.consumer.source.PAGE_ENTRIES", 1)
+    fill(world, 5)
+    handler = Handler(world, takes_s=2.0)
+    world.run_process(handler)
+    world.run(1.5)
+    world.first_id = 5
+    with pytest.raises(TrimmedError, match="entries 4 to 4"):
+        world.run(20.0)
+    assert handler.ids == [1, 2, 3]
+
+
+def test_standby_continues_after_what_the_holder_has_stored_but_not_committed(world):
+    fill(world, 2)
+    database = [0]
+    holder = world.run_process(Handler(world, takes_s=60.0), after=lambda: database[-1])
+    world.run(1.0)
+    standby = Handler(world)
+    world.run_process(standby, after=lambda: database[-1])
+    world.run(1.0)
+    database.append(1)
+    holder.kill()
+    world.run_until(lambda: standby.calls)
+    assert standby.ids == [2]
+
+
+def test_running_consumer_does_not_create_itself_again_after_a_deletion(world):
+    world.run_process(Handler(world))
+    world.run(1.0)
+    world.send_as_operator(DeleteConsumer())
+    with pytest.raises(RequestError, match="was deleted"):
+        world.run(5.0)
+
+
+def test_new_lease_from_a_restored_log_is_released_unused(world, monkeypatch):
+    async def find_other_log(source):
+        raise OtherLogError("the log was restored")
+
+    world.run_process(Handler(world))
+    world.run(1.0)
+    monkeypatch.setattr(ConsumerSource, "check_log", find_other_log)
+    world.reset_offset(0)
+    with pytest.raises(OtherLogError):
+        world.run(5.0)
+    assert world.consumer.holder == ""
+
+
+def test_age_of_a_lease_counts_from_its_request_and_not_from_the_response(world, monkeypatch):
+    send_command = world.send_command
+
+    def grant_late_and_never_renew(node, request, respond):
+        if request.method == "POST":
+            send_command(
+                node, request, lambda *reply: world.after(ticks(2.5), lambda: respond(*reply))
+            )
+
+    fill(world, 10)
+    monkeypatch.setattr(world, "send_command", grant_late_and_never_renew)
+    handler = Handler(world, takes_s=1.0)
+    world.run_process(handler)
+    world.run_until(lambda: handler.calls)
+    world.run(6.0)
+    assert handler.ids == [1, 2, 3]

@@ -1,0 +1,78 @@
+"""How far a page or a stream lets a consumer advance, and which logs it refuses."""
+
+import pytest
+
+from replog.client.consumer.checkpoints import parse_offset
+from replog.client.consumer.source import ConsumerSource, resolve_start
+from replog.client.errors import OtherLogError
+from replog.client.wire import ConsistencyRequirement, NodeResponse
+from tests.client.stepper import A, Stepper, finish, step
+
+LOG = "1f3a9c2b"
+ENTRY = b'{"id":5,"message":"x"}\n'
+NEXT_PAGE = {"link": '</logs?from=6>; rel="next"'}
+
+
+def page(body=b"", headers=None, **options):
+    defaults = {"log-committed": "9", "log-next": f"6-{LOG}"}
+    return NodeResponse(A, 200, defaults | (headers or {}), body, **options)
+
+
+def new_source():
+    return ConsumerSource(Stepper().calls.retrier, "*", log_id_prefix=LOG)
+
+
+def start_reading(limit=10):
+    reading = new_source().read_page(4, limit, ConsistencyRequirement())
+    step(reading)
+    return reading
+
+
+@pytest.mark.parametrize(
+    ("response", "limit", "scanned_id"),
+    [
+        pytest.param(page(ENTRY), 10, 9, id="complete"),
+        pytest.param(page(ENTRY), 1, 5, id="full"),
+        pytest.param(page(ENTRY, NEXT_PAGE), 10, 5, id="continued"),
+        pytest.param(page(ENTRY, is_truncated=True), 10, 5, id="truncated"),
+        pytest.param(page(b"", NEXT_PAGE), 10, 5, id="unfinished search"),
+        pytest.param(page(b"", {"log-committed": "1"}), 10, 3, id="lagging node"),
+    ],
+)
+def test_page_covers_only_the_entries_that_the_node_has_examined(response, limit, scanned_id):
+    assert finish(start_reading(limit), response).scanned_id == scanned_id
+
+
+def test_page_that_is_cut_off_before_its_first_entry_is_read_again():
+    reading = start_reading()
+    step(reading, page(is_truncated=True))
+    assert finish(reading, page(ENTRY)).scanned_id == 5
+
+
+def test_page_of_another_log_is_refused():
+    with pytest.raises(OtherLogError):
+        step(start_reading(), page(ENTRY, {"log-next": "6-00000000"}))
+
+
+def test_stream_names_its_log_and_covers_only_the_entries_before_a_heartbeat(monkeypatch):
+    class Heartbeat(list):
+        position = 7
+
+    async def follow_log(retrier, cursor, **options):
+        assert cursor == f"4-{LOG}"
+        yield Heartbeat()
+
+    async def follow():
+        return [chunk.scanned_id async for chunk in new_source().follow(4)]
+
+    monkeypatch.setattr("replog.client.consumer.source.follow_log", follow_log)
+    assert finish(follow(), None) == [6]
+
+
+def test_cursor_or_checkpoint_of_another_log_is_no_place_to_start():
+    resolving = resolve_start(Stepper().calls.retrier, "4-00000000", "if_new")
+    step(resolving)
+    with pytest.raises(OtherLogError):
+        step(resolving, page())
+    with pytest.raises(OtherLogError):
+        parse_offset("000000000000004-00000000", LOG)
