@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
-import ssl
 import time
 import uuid
 from collections.abc import Callable, Sequence
@@ -14,27 +12,24 @@ from functools import partial
 from pathlib import Path
 from typing import Self
 
-import httpx2
-
 import replog
 from tests.drills import programs
+from tests.drills.cluster import DeployedCluster
 from tests.drills.final_check import Ledger, check_system
-from tests.drills.machines import NODE_NAMES, NODE_SERVICE, Machine, Site
+from tests.drills.machines import Machine
 from tests.drills.manual import Procedure, deployment_settings
 from tests.drills.previous_deployment import PreviousDeployment
 from tests.drills.programs import Marker, Program, Sent, read_log
-from tests.support.cluster import PROBE_TIMEOUT_S, call, responds
 from tests.support.old_log import OldLog
 from tests.support.previous_release import extract_previous_release
 from tests.support.small_disk import SmallDisk, small_disk
-from tests.support.units import read_environment
 from tests.support.waiting import DEADLINE_S, wait_until
 
 SEGMENT_BYTES = 64 * 1024
 """As in `patches.small_segments`, which would patch this process if it were imported."""
 
 
-class System:
+class System(DeployedCluster):
     """The cluster of docs/operations/deploy.md on `a`, `b` and `c`, with eight busy programs.
 
     The log is three years old. The nodes have its last five weeks, and the backup has all of it.
@@ -52,8 +47,6 @@ class System:
             replaces one of them has the current version.
 
     Attributes:
-        a, b, c, d, e: The machines. `d` and `e` are spares.
-        workstation: Has `cluster.secret`, `replog-ca.pem`, `admin.env` and the programs' tokens.
         programs: The programs that must be working at the end.
     """
 
@@ -69,21 +62,18 @@ class System:
         release: str | None = None,
         release_on: str | None = None,
     ) -> None:
+        super().__init__(directory)
         self.has_failover = failover
         self._is_single = is_single
         self._create_backup = create_backup
         self._deployment = deployment
         self._disk_size = disk_size
         self.disks: dict[Machine, SmallDisk] = {}
-        self.site = Site(directory)
         if release is not None:
             self.site.releases[release] = extract_previous_release(release)
             names = [f"{letter}.example" for letter in release_on or ""] or self.site.machines
             for name in names:
                 self.site.machines[name].installed_release.write_text(release)
-        self.machines = [self.site.machines[f"{name}.example"] for name in NODE_NAMES]
-        self.a, self.b, self.c, self.d, self.e = self.machines
-        self.workstation = self.site.machines["workstation"]
         self.procedures: list[Procedure] = []
         self.programs: list[Program] = []
         self.ledger = Ledger.of(OldLog(entries=240, segments=60, first_id=233))
@@ -98,7 +88,7 @@ class System:
             self._create_programs()
             self._write_old_log()
             if self._deployment is None:
-                self._deploy()
+                self.deploy([self.a] if self._is_single else [self.c, self.b, self.a])
                 self.create_tokens(*self.applications, self.notary)
                 self.backup.install()
             else:
@@ -139,16 +129,6 @@ class System:
 
         for machine in nodes:
             machine.systemd.before_next_start = partial(install, machine)
-
-    def _deploy(self) -> None:
-        self.workstation.run("replog init a.example b.example c.example")
-        for machine in (self.a,) if self._is_single else (self.c, self.b, self.a):
-            self.workstation.run(
-                f"ssh root@{machine.name} replog join {machine.name} <cluster.secret"
-            )
-        create = "replog tokens create me admin --config /etc/replog/node.toml"
-        self.workstation.run(f"ssh root@a.example {create} >admin.env")
-        self.wait_caught_up()
 
     def configure(self, machine: Machine) -> None:
         """Add the cluster's settings to the file that `replog join` wrote."""
@@ -221,50 +201,6 @@ class System:
 
     # --- observing --------------------------------------------------------------------------
 
-    @property
-    def nodes(self) -> list[Machine]:
-        """The machines whose node is running."""
-        return [machine for machine in self.machines if machine.has_node]
-
-    def client(self) -> replog.Client:
-        admin = read_environment(self.workstation.home / "admin.env")
-        urls = [machine.url for machine in self.nodes]
-        return replog.Client(urls, token=admin["REPLOG_TOKEN"], ca=admin["REPLOG_CA"])
-
-    def _tls(self) -> ssl.SSLContext:
-        return ssl.create_default_context(cafile=self.workstation.home / "replog-ca.pem")
-
-    def health(self, machine: Machine) -> dict:
-        """Return the node's `GET /health`, or {} if it does not serve that yet."""
-        token = read_environment(self.workstation.home / "admin.env")["REPLOG_TOKEN"]
-        url = f"{machine.url}/health"
-        try:
-            response = call("GET", url, token=token, tls=self._tls(), timeout_s=PROBE_TIMEOUT_S)
-        except httpx2.TransportError:
-            return {}
-        return json.loads(response.text) if response.status_code == 200 else {}
-
-    def is_ready(self, machine: Machine, probe: str = "/readyz") -> bool:
-        return responds(machine.url + probe, tls=self._tls())
-
-    def master(self) -> Machine:
-        """Wait until a node accepts appends as the master, and return its machine."""
-
-        def find() -> Machine | None:
-            for machine in self.nodes:
-                health = self.health(machine)
-                if (health.get("role"), health.get("status")) == ("master", "ok"):
-                    return machine
-            return None
-
-        return wait_until(find, "a node is the master")
-
-    def wait_caught_up(self) -> None:
-        """Wait until every running node has caught up and, with failover, votes."""
-        for machine in self.nodes:
-            is_caught_up = partial(self.is_ready, machine, "/readyz?caught_up=1")
-            wait_until(is_caught_up, f"{machine.name} has caught up")
-
     def wait_working(self, only: Sequence[Program] | None = None) -> Marker:
         """Append a marker, and wait until all programs have got past it. None may have exited.
 
@@ -294,10 +230,6 @@ class System:
         return True
 
     def explain(self) -> str:
-        parts = [f"{machine.name} is {machine.url}" for machine in self.machines]
-        for machine in self.machines:
-            if (journal := machine.systemd.journal(NODE_SERVICE)).exists():
-                state = "running" if machine.has_node else "stopped"
-                parts.append(f"--- {machine.name} ({state})\n{journal.read_text()[-2500:]}")
+        parts = [super().explain()]
         parts += [f"--- {program.name}\n{program.explain()}" for program in self.programs]
         return "\n".join(parts)

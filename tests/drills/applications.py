@@ -1,0 +1,242 @@
+"""examples/shop and examples/wallets as users deploy them, each with busy customers.
+
+The checks use only what an application sees: its responses, its tables and its own events.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+import threading
+import uuid
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from itertools import accumulate
+
+import httpx2
+import psycopg
+
+from replog.testing import free_ports
+from tests.drills.cluster import DeployedCluster
+from tests.support.applications import Daemon, Project
+from tests.support.units import read_environment
+from tests.support.waiting import DEADLINE_S, STARTUP_DEADLINE_S, wait_until
+
+SUBJECTS = ("first", "second")
+"""The names of the orders and of the wallets."""
+
+REQUESTS_PER_BURST = 3
+PAUSE_S = 0.4
+"""Between two bursts of requests, and before a retry."""
+
+
+@dataclass(frozen=True, order=True, slots=True)
+class Accepted:
+    """A change that an application has confirmed.
+
+    Attributes:
+        position: The version of the order, or the id of the wallet's event.
+    """
+
+    position: int
+    key: str
+    added: int
+
+
+class Application(ABC):
+    """A web service whose customers send bursts of concurrent changes to one subject.
+
+    Attributes:
+        daemons: All of its programs, starting with the web server.
+    """
+
+    def __init__(self, name: str, cluster: DeployedCluster) -> None:
+        self.project = Project(name, cluster.site.directory)
+        self.daemons: list[Daemon] = []
+        self._name = name
+        self._cluster = cluster
+        [self._port] = free_ports(1)
+        self._accepted: dict[str, list[Accepted]] = {subject: [] for subject in SUBJECTS}
+        self._closing = threading.Event()
+        self._aborted = threading.Event()
+
+    @abstractmethod
+    def install(self) -> None:
+        """Create the tokens, the tables and `daemons`."""
+
+    @abstractmethod
+    def submit(self, subject: str, key: str, added: int) -> int | None:
+        """Return the position of the change, or None if the application refused it."""
+
+    @abstractmethod
+    def has_applied(self, subject: str, position: int) -> bool:
+        """Return whether the read model has reached `position`."""
+
+    @abstractmethod
+    def check(self, subject: str, accepted: list[Accepted]) -> None:
+        """Compare the source and the read model with all confirmed changes, which are sorted."""
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Run the programs and the customers. Leaving the context runs the final check."""
+        self.install()
+        with ExitStack() as cleanup:
+            for daemon in self.daemons:
+                cleanup.enter_context(daemon)
+            url = f"http://127.0.0.1:{self._port}"
+            http = httpx2.Client(base_url=url, timeout=DEADLINE_S, trust_env=False)
+            self._http = cleanup.enter_context(http)
+            threads = cleanup.enter_context(ThreadPoolExecutor(1 + REQUESTS_PER_BURST))
+            cleanup.callback(self._aborted.set)
+            self._customers = threads.submit(self._send_bursts, threads)
+            yield
+            self._closing.set()
+            self._customers.result()
+            self.wait_working()
+            for daemon in self.daemons:
+                assert daemon.process.poll() is None, f"{daemon.name} has exited"
+            for subject, accepted in self._accepted.items():
+                self.check(subject, sorted(accepted))
+
+    def wait_working(self) -> None:
+        """Change each subject, and wait until the read model has those changes."""
+        if self._customers.done():
+            self._customers.result()
+        positions = {subject: self._change(subject, 1) for subject in SUBJECTS}
+        wait_until(
+            lambda: all(self.has_applied(subject, positions[subject]) for subject in SUBJECTS),
+            f"the read model of {self._name} catches up",
+            deadline_s=2 * DEADLINE_S,  # A lease may have to expire after an election.
+            poll_interval_s=PAUSE_S,
+        )
+
+    def _send_bursts(self, threads: ThreadPoolExecutor) -> None:
+        rng = random.Random(1)
+        while not self._closing.wait(PAUSE_S):
+            subjects = REQUESTS_PER_BURST * [rng.choice(SUBJECTS)]
+            amounts = rng.choices([-9, -4, 1, 3, 5], k=REQUESTS_PER_BURST)
+            list(threads.map(self._change, subjects, amounts))
+
+    def _change(self, subject: str, added: int) -> int | None:
+        key = uuid.uuid4().hex
+        position = self.submit(subject, key, added)
+        if position is not None:
+            self._accepted[subject].append(Accepted(position, key, added))
+        return position
+
+    def _request(self, method: str, path: str, body: dict | None = None) -> dict:
+        """Repeat a request until it is decided, and return the body of the response."""
+
+        def attempt() -> httpx2.Response | None:
+            assert not self._aborted.is_set()
+            with suppress(httpx2.TransportError):
+                response = self._http.request(method, path, json=body)
+                return None if response.status_code == 503 else response
+
+        what = f"{method} {path} is decided"
+        response = wait_until(attempt, what, deadline_s=STARTUP_DEADLINE_S, poll_interval_s=PAUSE_S)
+        assert response.status_code in {200, 409}, (path, response, response.text)
+        return response.json()
+
+    def _create_token(self, name: str, roles: str) -> dict[str, str]:
+        workstation = self._cluster.workstation
+        workstation.run(f"replog tokens create {name} ROLES >{name}.env", ROLES=roles)
+        return read_environment(workstation.home / f"{name}.env")
+
+    def _add_daemon(self, name: str, arguments: str, **variables: str) -> Daemon:
+        command = [sys.executable, *arguments.split()]
+        self.daemons.append(Daemon(self.project, name, command, **variables))
+        return self.daemons[-1]
+
+
+class Shop(Application):
+    """The shop on PostgreSQL, with two web workers, two relays and two consumers."""
+
+    def __init__(self, cluster: DeployedCluster, database_url: str) -> None:
+        super().__init__("shop", cluster)
+        self._database_url = database_url
+        self.project.environment["SHOP_DATABASE_URL"] = database_url
+
+    def install(self) -> None:
+        self.project.manage("migrate")
+        self._add_daemon("shop", f"-m gunicorn wsgi --workers 2 --bind 127.0.0.1:{self._port}")
+        token = self._create_token("outbox", "append")
+        relay = f"-m replog outbox {self._database_url}"
+        self.relays = [self._add_daemon(f"relay-{n}", relay, **token) for n in (1, 2)]
+        token = self._create_token("warehouse", "read,consume")
+        receive = "manage.py receive_events"
+        self.consumers = [self._add_daemon(f"consumer-{n}", receive, **token) for n in (1, 2)]
+
+    def query(self, statement: str, *values: object) -> list[tuple]:
+        with psycopg.connect(self._database_url, autocommit=True) as connection:
+            return connection.execute(statement, values).fetchall()
+
+    def submit(self, subject: str, key: str, added: int) -> int | None:
+        path = f"/orders/{subject}/changes/{key}"
+        return self._request("PUT", path, {"added": added}).get("version")
+
+    def has_applied(self, subject: str, position: int) -> bool:
+        return self._count_checked_effects(subject) >= position
+
+    def _count_checked_effects(self, order: str) -> int:
+        """Check what must hold at every moment: the effects are a prefix of the changes."""
+        effects = self.query(
+            "SELECT version, added FROM warehouse_movement WHERE reservation_id = %s ORDER BY id",
+            order,
+        )
+        changes = [(change.position, change.added) for change in self._committed(order)]
+        versions = [version for version, _ in changes]
+        assert versions == list(range(1, len(changes) + 1)), f"changes overlapped: {versions}"
+        assert effects == changes[: len(effects)], f"effects differ: {effects} for {changes}"
+        return len(effects)
+
+    def _committed(self, order: str) -> list[Accepted]:
+        statement = "SELECT version, key, added FROM orders_change WHERE order_id = %s"
+        return sorted(Accepted(*row) for row in self.query(statement, order))
+
+    def check(self, subject: str, accepted: list[Accepted]) -> None:
+        assert self._committed(subject) == accepted, f"the changes differ from {accepted}"
+        assert self._count_checked_effects(subject) == len(accepted), "an effect is missing"
+        expected = {"quantity": _total(accepted), "version": len(accepted)}
+        for path in (f"/orders/{subject}", f"/reservations/{subject}"):
+            assert (actual := self._request("GET", path)) == expected, (path, actual, expected)
+
+
+class Wallets(Application):
+    """The wallets with two web workers, which share the file of the read model."""
+
+    def __init__(self, cluster: DeployedCluster) -> None:
+        super().__init__("wallets", cluster)
+
+    def install(self) -> None:
+        token = self._create_token("wallets", "append,read")
+        server = f"-m uvicorn wallets:app --workers 2 --port {self._port} --no-access-log"
+        self._add_daemon("wallets", server, **token)
+
+    def submit(self, subject: str, key: str, added: int) -> int | None:
+        commands = f"/wallets/{subject}/commands"
+        if not self._accepted[subject]:
+            self._request("PUT", f"{commands}/open", {"type": "opening", "username": subject})
+        payment = {"type": "deposit" if added > 0 else "withdrawal", "cents": abs(added)}
+        return self._request("PUT", f"{commands}/{key}", payment).get("id")
+
+    def has_applied(self, subject: str, position: int) -> bool:
+        return "cents" in self._request("GET", f"/wallets/{subject}?min_id={position}")
+
+    def check(self, subject: str, accepted: list[Accepted]) -> None:
+        with self._cluster.client() as client:
+            _, *payments = client.read(topic=f"wallet/{subject}", level="master")
+        stored = [(entry.id, entry.json()["command_id"]) for entry in payments]
+        assert stored == [(change.position, change.key) for change in accepted], (stored, accepted)
+        balance = self._request("GET", f"/wallets/{subject}?min_id={accepted[-1].position}")
+        assert balance["cents"] == _total(accepted), (balance, accepted)
+
+
+def _total(changes: list[Accepted]) -> int:
+    """Return the sum of the changes, which neither application may ever let fall below zero."""
+    totals = list(accumulate(change.added for change in changes))
+    assert min(totals) >= 0, changes
+    return totals[-1]
