@@ -12,8 +12,9 @@ import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import accumulate
 
 import httpx2
@@ -89,9 +90,10 @@ class Application(ABC):
             url = f"http://127.0.0.1:{self._port}"
             http = httpx2.Client(base_url=url, timeout=DEADLINE_S, trust_env=False)
             self._http = cleanup.enter_context(http)
-            threads = cleanup.enter_context(ThreadPoolExecutor(1 + REQUESTS_PER_BURST))
+            threads = ThreadPoolExecutor(1 + REQUESTS_PER_BURST + len(SUBJECTS))
+            self._threads = cleanup.enter_context(threads)
             cleanup.callback(self._aborted.set)
-            self._customers = threads.submit(self._send_bursts, threads)
+            self._customers = threads.submit(self._send_bursts)
             yield
             self._closing.set()
             self._customers.result()
@@ -101,24 +103,28 @@ class Application(ABC):
             for subject, accepted in self._accepted.items():
                 self.check(subject, sorted(accepted))
 
-    def wait_working(self) -> None:
+    def wait_working(self, deadline_s: float = DEADLINE_S) -> None:
         """Change each subject, and wait until the read model has those changes."""
         if self._customers.done():
             self._customers.result()
-        positions = {subject: self._change(subject, 1) for subject in SUBJECTS}
+        changes = {subject: self._threads.submit(self._change, subject, 1) for subject in SUBJECTS}
         wait_until(
-            lambda: all(self.has_applied(subject, positions[subject]) for subject in SUBJECTS),
+            lambda: all(
+                change.done() and self.has_applied(subject, change.result())
+                for subject, change in changes.items()
+            ),
             f"the read model of {self._name} catches up",
-            deadline_s=2 * DEADLINE_S,  # A lease may have to expire after an election.
+            deadline_s=deadline_s,
+            explain=lambda: f"The requests are {changes}.",
             poll_interval_s=PAUSE_S,
         )
 
-    def _send_bursts(self, threads: ThreadPoolExecutor) -> None:
+    def _send_bursts(self) -> None:
         rng = random.Random(1)
         while not self._closing.wait(PAUSE_S):
             subjects = REQUESTS_PER_BURST * [rng.choice(SUBJECTS)]
             amounts = rng.choices([-9, -4, 1, 3, 5], k=REQUESTS_PER_BURST)
-            list(threads.map(self._change, subjects, amounts))
+            list(self._threads.map(self._change, subjects, amounts))
 
     def _change(self, subject: str, added: int) -> int | None:
         key = uuid.uuid4().hex
@@ -127,18 +133,21 @@ class Application(ABC):
             self._accepted[subject].append(Accepted(position, key, added))
         return position
 
+    def _attempt(self, method: str, path: str, body: dict | None = None) -> httpx2.Response | None:
+        """Return the response, or None if the outcome is unknown."""
+        assert not self._aborted.is_set()
+        try:
+            response = self._http.request(method, path, json=body)
+        except httpx2.TransportError:
+            return None
+        assert response.status_code in {200, 409, 503}, (path, response, response.text)
+        return None if response.status_code == 503 else response
+
     def _request(self, method: str, path: str, body: dict | None = None) -> dict:
-        """Repeat a request until it is decided, and return the body of the response."""
-
-        def attempt() -> httpx2.Response | None:
-            assert not self._aborted.is_set()
-            with suppress(httpx2.TransportError):
-                response = self._http.request(method, path, json=body)
-                return None if response.status_code == 503 else response
-
+        """Repeat a request until it is decided, even through a restart, and return the body."""
+        attempt = partial(self._attempt, method, path, body)
         what = f"{method} {path} is decided"
         response = wait_until(attempt, what, deadline_s=STARTUP_DEADLINE_S, poll_interval_s=PAUSE_S)
-        assert response.status_code in {200, 409}, (path, response, response.text)
         return response.json()
 
     def _create_token(self, name: str, roles: str) -> dict[str, str]:
@@ -224,7 +233,7 @@ class Wallets(Application):
         return self._request("PUT", f"{commands}/{key}", payment).get("id")
 
     def has_applied(self, subject: str, position: int) -> bool:
-        return "cents" in self._request("GET", f"/wallets/{subject}?min_id={position}")
+        return self._attempt("GET", f"/wallets/{subject}?min_id={position}") is not None
 
     def check(self, subject: str, accepted: list[Accepted]) -> None:
         with self._cluster.client() as client:

@@ -11,7 +11,7 @@ from tests.drills.cluster import DeployedCluster
 from tests.drills.machines import NODE_SERVICE
 from tests.support.postgres import running_postgres
 from tests.support.variants import repeat
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, STARTUP_DEADLINE_S, wait_until
 
 CONSUMER = "shop-warehouse"
 
@@ -39,7 +39,7 @@ class ApplicationDrill:
         with self.cluster.site:
             self.deploy()
             with self.shop.running(), self.wallets.running():
-                self.wait_working()
+                self.wait_working(STARTUP_DEADLINE_S)
                 for _ in range(rounds):
                     for fault in faults:
                         self.inject(fault)
@@ -64,9 +64,9 @@ class ApplicationDrill:
             error.add_note(f"The fault was {fault.__name__}.\n{self.cluster.explain()}")
             raise
 
-    def wait_working(self):
-        self.shop.wait_working()
-        self.wallets.wait_working()
+    def wait_working(self, deadline_s=DEADLINE_S):
+        self.shop.wait_working(deadline_s)
+        self.wallets.wait_working(deadline_s)
 
     def wait_without_master(self):
         if self.has_failover:
@@ -123,6 +123,7 @@ class ApplicationDrill:
         for application in (self.shop, self.wallets):
             application.daemons[0].kill()
             application.daemons[0].start()
+        self.wait_working(STARTUP_DEADLINE_S)
 
     def restart_programs(self):
         for daemon in (*self.shop.daemons, *self.wallets.daemons):
@@ -130,6 +131,7 @@ class ApplicationDrill:
             # A program that is still starting has no handler for the signal yet.
             assert daemon.stop() in {0, 128 + signal.SIGTERM, -signal.SIGTERM}, daemon.name
             daemon.start()
+        self.wait_working(STARTUP_DEADLINE_S)
 
 
 @pytest.fixture
@@ -152,28 +154,27 @@ def test_each_change_has_one_effect_in_order_through_faults(
     ApplicationDrill(tmp_path, database_url, failover=failover).run(rounds)
 
 
+# Each of these maps a file of the shop to the code that is deleted from it.
+ROW_LOCK = {"orders/models.py": ".select_for_update()"}
+INBOX = {"warehouse/inbox.py": 'Inbox.objects.create(event_id=event["event_id"])'}
+VERSION_CHECK = {"warehouse/models.py": "raise ReusedVersionError"}
+RECONNECTION = {"warehouse/inbox.py": "close_old_connections()"}
+
+
 @pytest.mark.parametrize(
-    ("file", "guard", "failure"),
+    ("guards", "failure"),
     [
-        repeat("orders/models.py", ".select_for_update()", "changes overlapped", name="row-lock"),
-        repeat(
-            "warehouse/inbox.py",
-            'Inbox.objects.create(event_id=event["event_id"])',
-            "effects differ",
-            name="inbox",
-        ),
-        repeat(
-            "warehouse/inbox.py",
-            "close_old_connections()",
-            "(?s)shop catches up.*the connection is closed",
-            name="reconnection",
-        ),
+        repeat(ROW_LOCK, "changes overlapped", name="row-lock"),
+        repeat(INBOX, "(?s)shop catches up.*ReusedVersionError", name="inbox"),
+        repeat(INBOX | VERSION_CHECK, "effects differ", name="inbox-and-version-check"),
+        repeat(RECONNECTION, "(?s)shop catches up.*the connection is closed", name="reconnection"),
     ],
 )
-def test_drill_fails_if_the_shop_lacks_a_guard(tmp_path, database_url, file, guard, failure):
+def test_drill_fails_if_the_shop_lacks_a_guard(tmp_path, database_url, guards, failure):
     drill = ApplicationDrill(tmp_path, database_url)
-    source = drill.shop.project.directory / file
-    assert source.read_text().count(guard) == 1
-    source.write_text(source.read_text().replace(guard, ""))
+    for file, guard in guards.items():
+        source = drill.shop.project.directory / file
+        assert source.read_text().count(guard) == 1
+        source.write_text(source.read_text().replace(guard, ""))
     with pytest.raises(AssertionError, match=failure):
         drill.run()
