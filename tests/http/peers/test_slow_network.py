@@ -106,6 +106,8 @@ def test_connecting_does_not_shorten_the_masters_time_to_respond(node):
     async def scenario():
         response = await Forwarder(node, client).send_to_master("master", REQUEST, deadline=1.0)
         assert response.status == 202
+        response = await Forwarder(node, client).send_to_member("master", REQUEST, timeout_s=1.0)
+        assert response.status == 202
 
     elapsed_s(scenario)
 
