@@ -9,6 +9,7 @@ from replog.cli.output import ExitCode
 from replog.testing import free_ports
 from tests.support.cluster import MASTER, S1, S2, Node
 from tests.support.joined_cluster import JoinedCluster
+from tests.support.launching import ROOT
 from tests.support.previous_release import MixedCluster
 
 
@@ -23,11 +24,16 @@ def assert_unchanged_clone_exits(original, directory, *options):
     shutil.copytree(original.data / "segments", clone.data / "segments")
     clone.start()
     try:
-        assert clone.wait_for_exit() == ExitCode.ENVIRONMENT, clone.output()
+        assert clone.wait_for_exit() == ExitCode.VERIFICATION_FAILED, clone.output()
     finally:
         if clone.is_running:
             clone.end(signal.SIGKILL)
     assert f"is a copy of the node that is running at {original.url}" in clone.output()
+
+
+def test_systemd_does_not_restart_a_clone():
+    unit = (ROOT / "src/replog/deploy/replog.service").read_text()
+    assert f"RestartPreventExitStatus={ExitCode.VERIFICATION_FAILED}" in unit.splitlines()
 
 
 def test_unchanged_clone_exits_and_its_original_restarts(tmp_path):

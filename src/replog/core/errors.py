@@ -20,6 +20,10 @@ class ConfigurationError(ReplogError):
     """The settings contradict each other or the data directory; change them."""
 
 
+class ClonedNodeError(ConfigurationError):
+    """The data directory is a copy of a running node's. Do not retry the start automatically."""
+
+
 class StorageError(ReplogError):
     """A disk operation failed."""
 
