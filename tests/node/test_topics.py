@@ -14,6 +14,7 @@ from replog.node.disk.directory import open_directory
 from replog.node.pending_requests import AppendCommand
 from replog.node.reading import topics as module
 from replog.storage.format.lines import encode_message
+from replog.storage.topics import pacing
 from replog.storage.topics.topic_index import INDEX_FILE_NAME, Topic, TopicIndex
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S, within_deadline
@@ -200,3 +201,24 @@ async def test_condition_is_decided_from_the_log_if_the_index_is_corrupt(
 
     assert (refused.reason, refused.last_id) == (RefusalReason.PRECONDITION_FAILED, 2)
     assert "is corrupt, and is being rebuilt" in caplog.text
+
+
+async def test_background_update_pauses_until_a_conditional_append_needs_the_index(
+    nodes, monkeypatch
+):
+    is_pausing = threading.Event()
+
+    class EndlessPause(threading.Event):
+        def wait(self, timeout=None):
+            if not self.is_set():
+                is_pausing.set()
+            return super().wait()
+
+    monkeypatch.setattr(pacing, "Event", EndlessPause)
+    master = await nodes.master()
+    topics = tuple(f"order-{number}" for number in range(pacing.TOPICS_BETWEEN_PAUSES))
+    batch = AppendCommand((encode_message("x"),) * len(topics), concern=1, topics=topics)
+    await within_deadline(master.node.append(batch, timeout_s=None))
+    await until(is_pausing.is_set, "a pause of the index update")
+
+    assert isinstance(await append(master, "another", expect=0), Stored)
