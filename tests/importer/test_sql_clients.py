@@ -93,3 +93,14 @@ def test_windows_name_is_not_taken_for_an_escape(read, warnings_of, field, value
 def test_possible_escape_in_utf16_gives_only_a_warning(warnings_of):
     [warning] = warnings_of("id\ta\n1\tIt failed.\\nTry again.\n".encode("utf-16"))
     assert "line 2" in warning
+
+
+def test_quote_that_joins_rows_of_sqlite3_is_refused_until_a_format_is_given(read):
+    content = 'id|note|ok\n1|"cut off|y\n2|plain|y\n3|size 5"|y\n'
+    advice = r"line 2: .*--format unquoted-tsv --delimiter '\|'.*--format csv"
+    for options in ({}, {"delimiter": "|"}, {"name": "events.csv"}):
+        with pytest.raises(InputError, match=advice):
+            read(content, **options)
+    assert len(read(content, format="unquoted-tsv", delimiter="|")) == 3
+    assert len(read(content, format="csv")) == 1
+    assert len(read('id|note|ok\n1|"two\nlines"|y\n')) == 1

@@ -2,6 +2,7 @@
 
 import json
 import random
+import shlex
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
 
@@ -18,12 +19,12 @@ READ_BY_RANGES = [
     "2024-03-24 2:42 PM",
     "2024-03-25 00:42:00 +1000 ChST",
     "2024-03-24 11:42:00 -0300 -03",
-    "2024-03-24T15:42[Europe/Berlin]",
     "20240324T144200",
     1711291320,
     "1711291320000",
 ]
 OTHER_SPELLINGS = [
+    "2024-03-24T15:42[Europe/Berlin]",
     "3/24/2024 2:42:00 PM",
     "3/24/2024, 2:42\u202fpm UTC",
     "03/24/2024 7:42:00 AM -07:00",
@@ -108,6 +109,19 @@ def test_zone_and_format_determine_the_exact_timestamp(timestamps, value, option
         ("2024-03-10 02:30", PACIFIC, "2024-03-10T10:30:00Z", "clock change"),
         ("2024-03-10 02:30", {}, "2024-03-10T02:30:00Z", "--time-zone"),
         (202403241442, {}, "1976-05-31T15:07:21.442Z", "Unix times"),
+        (733000000.5, {}, "1993-03-24T19:06:40.500Z", "Unix times"),
+        (3920280120, {}, "2094-03-24T14:42:00Z", "future"),
+        ("1.75139E+12", {}, "2025-07-01T17:13:20Z", "rounded"),
+        ("1.751391e9", {}, "2025-07-01T17:30:00Z", "rounded"),
+        ("1751390000000", {}, "2025-07-01T17:13:20Z", "rounded"),
+        ("2024-07-01 12:00", {"time_zone": "EST"}, "2024-07-01T17:00:00Z", "America/New_York"),
+        ("2024-07-01 12:00", {"time_zone": "Etc/GMT+2"}, "2024-07-01T14:00:00Z", "UTC-2"),
+        ("2024-07-01 12:00 CET", {"time_zone": "CET"}, "2024-07-01T10:00:00Z", "CEST"),
+        ("2024-07-01 12 10", {}, "2024-07-01T02:00:00Z", "offset"),
+        ("1/7/68 0:00Z", {"time_format": "%d/%m/%y"}, "2068-07-01T00:00:00Z", "two digits"),
+        ("240701 12:10Z", {"time_format": "%y%m%d %H:%S%z"}, "2024-07-01T12:00:10Z", "no %M"),
+        ("240701 12:10Z", {"time_format": "%y%m%d %M:%S%z"}, "2024-07-01T00:12:10Z", "no %H"),
+        ("240701 CET", PACIFIC | {"time_format": "%y%m%d CET"}, "2024-07-01T07:00:00Z", "'CET'"),
     ],
 )
 def test_assumption_is_reported(timestamps, warnings_of, *, value, options, expected, assumption):
@@ -138,14 +152,14 @@ def test_random_local_times_give_their_instants(timestamps, zone, form):
         ("3/4/2024 2:00 PM", {}, "comes first.*--time-format"),
         ("3/24/24", {}, "--time-format"),
         ("2/30/2024", {}, "not a valid time"),
-        ("Mar 24 14:42:00", {}, "not a valid time"),
+        ("Mar 24 14:42:00", {}, "add the year"),
         ("2024-03-24 14:42 GMT Daylight Time", {}, "not a valid time"),
         (45375.5, {}, "spreadsheet"),
         ("2024-03-24 14:42 PDT", {}, "--time-zone"),
         ("2024-03-24 14:42 CET", PACIFIC, "has PDT and not 'CET'"),
         ("24/3/2024", {"time_format": "%m/%d/%Y"}, "does not match"),
         ("9999-12-31 23:59", PACIFIC, "range"),
-        ("", {}, "is empty"),
+        ("", {}, "is empty.*separately"),
         (None, {}, "is null"),
     ],
 )
@@ -187,3 +201,104 @@ def test_format_that_would_lose_part_of_the_time_is_refused(form):
 def test_unknown_zone_is_refused(zone):
     with pytest.raises(ValueError, match="--time-zone"):
         TimeParser(None, zone)
+
+
+@pytest.mark.parametrize(
+    ("zone", "hour"),
+    [
+        ("Z", 12),
+        (".000Z", 12),
+        (" (utc)", 12),
+        ("+00:00", 12),
+        (" -0300", 15),
+        (" GMT+2", 10),
+        (" Europe/Berlin", 10),
+        (" PDT", 19),
+        (" Uhr", 19),
+    ],
+)
+def test_zone_that_a_format_spells_out_is_applied(timestamps, warnings_of, zone, hour):
+    value = f"2024-07-01T12:00:00{zone}"
+    options = PACIFIC | {"time_format": f"%Y-%m-%dT%H:%M:%S{zone}"}
+    assert timestamps(value, **options) == [f"2024-07-01T{hour}:00:00Z"]
+    assert not warnings_of(records(value), time="event.at", **options)
+
+
+def test_exact_times_get_no_warning(warnings_of):
+    content = records(1751390000, 1751400000, "1.751390001E9", "2024-01-01 12:00")
+    assert not warnings_of(content, time="event.at", time_zone="EST")
+    assert not warnings_of(records("2024-07-01 12:00 GMT", "2024-07-01 12:00:00 INFO started"))
+    assert not warnings_of("day,duration\n2024-07-01,0:05:00\n")
+
+
+@pytest.mark.parametrize(
+    ("value", "advice"),
+    [
+        ("2024-06-27 00:00:07.369 CEST", "--time-zone"),
+        ("2024-06-27 2:00 PM (pdt)", "--time-zone"),
+        ("2024-06-27 14:00 Pacific Daylight Time", "--time-zone"),
+        ("1.75139E+12", "rounded"),
+        ("Mar  4 14:42:00", "add the year"),
+    ],
+)
+def test_time_that_a_range_would_misread_gets_a_warning(warnings_of, value, advice):
+    [warning] = warnings_of(records(value, value))
+    assert advice in warning
+
+
+def test_zone_for_a_field_that_is_named_utc_gets_a_warning(warnings_of):
+    content = '{"Time (UTC)":"2024-07-01 12:00"}'
+    [warning] = warnings_of(content, time="Time (UTC)", **PACIFIC)
+    assert warning.endswith("--time-zone UTC")
+    assert not warnings_of(content, time="Time (UTC)", time_zone="UTC")
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        "2024-03-24,14:42:00.000",
+        "3/24/2024,2:42 PM",
+        "2024-03-24 00:00:00,14:42",
+        "24.3.2024,14.42",
+    ],
+)
+def test_separate_date_and_clock_get_advice_that_joins_them(read, warnings_of, row):
+    content = f"Born,Date,Time\n1990-01-01,{row}\n"
+    for options in ({}, PACIFIC | {"time": "Date"}):
+        [warning] = warnings_of(content, **options)
+        assert warning.endswith("--time Date+Time")
+    with pytest.raises(InputError, match=r"--time Date\+Time"):
+        read(content, time="Time")
+    [message] = read(content, time="Date+Time", **PACIFIC)
+    assert json.loads(message)["@timestamp"] == "2024-03-24T21:42:00Z"
+    assert not warnings_of(content, time="Date+Time", **PACIFIC)
+
+
+@pytest.mark.parametrize("time", ["at+1", "day+clock+zone", "midnight+far"])
+def test_plus_joins_fields_unless_it_is_part_of_a_name(read, time):
+    content = (
+        "at+1,day,clock,zone,midnight,far\n"
+        "2024-03-24 09:00Z,2024-03-24,10:00,Europe/Berlin,2024-03-24 00:00,-09:00\n"
+    )
+    assert json.loads(read(content, time=time)[0])["@timestamp"] == "2024-03-24T09:00:00Z"
+
+
+def test_two_clocks_are_not_joined(read):
+    with pytest.raises(InputError, match="without a clock"):
+        read("Date,Time\n2024-03-24 14:42,14:42\n", time="Date+Time")
+
+
+def test_all_advice_for_an_export_of_kibana_succeeds(read, warnings_of):
+    time = "Mar 24, 2025 @ 10:10:00.000"
+    content = f'"@timestamp",seen\n"{time}","{time}"\n'
+    [advice] = (text for text in warnings_of(content) if "--time" in text)
+    [message] = read(content, time=shlex.split(advice)[-1], **PACIFIC)
+    expected = {"@timestamp": "2025-03-24T17:10:00Z", "@timestamp_1": time, "seen": time}
+    assert json.loads(message) == expected
+
+
+def test_replacing_a_timestamp_keeps_every_other_byte(read):
+    others = r'"a":{"@timestamp":1.0},"a":"\"{","b":"@timestamp","@timestamp_1":0'
+    assert read(f'{{{others},"@timestamp":"24.3.2025"}}', time="@timestamp") == [
+        f'{{"@timestamp":"2025-03-24T00:00:00Z",{others},"@timestamp_2":"24.3.2025"}}'
+    ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -12,6 +13,7 @@ import msgspec
 from replog.http.bodies.json_text import escape_lone_surrogates
 
 _WALK_DEPTH_MAX: Final = 8
+_STRING_OR_BRACE: Final = re.compile(rb'("(?:[^"\\]++|\\.)*+")(\s*:)?|[{}]')
 _decode_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
@@ -36,9 +38,25 @@ def walk_fields(
             yield path, value
 
 
+def rename_field(message: bytes, name: str, new_name: str) -> bytes:
+    """Rename a top-level field. Encoding the object again would drop its repeated keys."""
+    depth = 0
+
+    def replace(token: re.Match[bytes]) -> bytes:
+        nonlocal depth
+        string, colon = token.groups()
+        if string is None:
+            depth += 1 if token[0] == b"{" else -1
+        elif colon and depth == 1 and json.loads(string) == name:
+            return msgspec.json.encode(new_name) + b":"
+        return token[0]
+
+    return _STRING_OR_BRACE.sub(replace, message)
+
+
 def field_text(fields: Mapping[str, msgspec.Raw], path: str, option: str) -> str:
     """Return the text or number that `option` names, or raise `ValueError`."""
-    value = _find_field(fields, path)
+    value = find_field(fields, path)
     if value is None:
         known = f"its fields are {', '.join(fields)[:200]}" if fields else "it has no JSON fields"
         raise ValueError(f"the record has no field {path!r} for {option}; {known}")
@@ -48,12 +66,12 @@ def field_text(fields: Mapping[str, msgspec.Raw], path: str, option: str) -> str
     return msgspec.json.decode(value, type=str) if value.startswith(b'"') else value.decode()
 
 
-def _find_field(fields: Mapping[str, msgspec.Raw], path: str) -> bytes | None:
+def find_field(fields: Mapping[str, msgspec.Raw], path: str) -> bytes | None:
     """Return the JSON text at a path. As in `--where`, a key may itself contain dots."""
     if path in fields:
         return bytes(fields[path])
     for dot in re.finditer(r"\.", path):
         parent = fields.get(path[: dot.start()])
-        if parent and (value := _find_field(decode_fields(bytes(parent)), path[dot.end() :])):
+        if parent and (value := find_field(decode_fields(bytes(parent)), path[dot.end() :])):
             return value
     return None
