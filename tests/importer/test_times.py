@@ -92,6 +92,8 @@ def test_values_that_only_resemble_times_get_no_warning(warnings_of):
         ("01.02.2024", PACIFIC, "2024-02-01T08:00:00Z"),
         ("2024-11-03 01:30 PDT", PACIFIC, "2024-11-03T08:30:00Z"),
         ("2024-11-03 01:30 PST", PACIFIC, "2024-11-03T09:30:00Z"),
+        ("2024-11-03 01:30 Pacific Standard Time", PACIFIC, "2024-11-03T09:30:00Z"),
+        ("1.7.2024 12:00 MESZ", {"time_zone": "Europe/Berlin"}, "2024-07-01T10:00:00Z"),
         ("3/4/24, 2:00 PM PST", PACIFIC | {"time_format": "%m/%d/%y"}, "2024-03-04T22:00:00Z"),
         ("3/4/24 14h PDT", PACIFIC | {"time_format": "%d/%m/%y %Hh %Z"}, "2024-04-03T21:00:00Z"),
         ("3/4/24 14h UTC", PACIFIC | {"time_format": "%d/%m/%y %Hh"}, "2024-04-03T14:00:00Z"),
@@ -155,6 +157,9 @@ def test_random_local_times_give_their_instants(timestamps, zone, form):
         ("Mar 24 14:42:00", {}, "add the year"),
         ("2024-03-24 14:42 GMT Daylight Time", {}, "not a valid time"),
         (45375.5, {}, "spreadsheet"),
+        ("1,75139E+12", {}, "rounded"),
+        ("2024-03-24 2:42 p. m.", PACIFIC, "AM or PM"),
+        ("2024-03-24 14:42 +530", {}, "an offset such as"),
         ("2024-03-24 14:42 PDT", {}, "--time-zone"),
         ("2024-03-24 14:42 CET", PACIFIC, "has PDT and not 'CET'"),
         ("24/3/2024", {"time_format": "%m/%d/%Y"}, "does not match"),
@@ -210,10 +215,12 @@ def test_unknown_zone_is_refused(zone):
         (".000Z", 12),
         (" (utc)", 12),
         ("+00:00", 12),
+        (".000+0100", 11),
         (" -0300", 15),
         (" GMT+2", 10),
         (" Europe/Berlin", 10),
         (" PDT", 19),
+        (" Pacific Daylight Time", 19),
         (" Uhr", 19),
     ],
 )
@@ -222,6 +229,22 @@ def test_zone_that_a_format_spells_out_is_applied(timestamps, warnings_of, zone,
     options = PACIFIC | {"time_format": f"%Y-%m-%dT%H:%M:%S{zone}"}
     assert timestamps(value, **options) == [f"2024-07-01T{hour}:00:00Z"]
     assert not warnings_of(records(value), time="event.at", **options)
+
+
+@pytest.mark.parametrize(
+    ("name", "zone", "hour"),
+    [("BRT", "America/Sao_Paulo", 15), ("GMT Daylight Time", "Europe/London", 11)],
+)
+def test_unknown_name_of_a_zone_is_skipped_by_the_advised_format(
+    timestamps, warnings_of, *, name, zone, hour
+):
+    value = f"2024-07-01 12:00 {name}"
+    with pytest.raises(InputError, match="--time-format"):
+        timestamps(value, time_zone=zone)
+    options = {"time_zone": zone, "time_format": f"%Y-%m-%d %H:%M {name}"}
+    assert timestamps(value, **options) == [f"2024-07-01T{hour}:00:00Z"]
+    [warning] = warnings_of(records(value), time="event.at", **options)
+    assert "skipped" in warning
 
 
 def test_exact_times_get_no_warning(warnings_of):
@@ -238,6 +261,8 @@ def test_exact_times_get_no_warning(warnings_of):
         ("2024-06-27 2:00 PM (pdt)", "--time-zone"),
         ("2024-06-27 14:00 Pacific Daylight Time", "--time-zone"),
         ("1.75139E+12", "rounded"),
+        ("1,75139E+12", "rounded"),
+        ("2024-06-27 14:00 Eastern", "--time-zone"),
         ("Mar  4 14:42:00", "add the year"),
     ],
 )
