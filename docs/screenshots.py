@@ -112,7 +112,7 @@ def picture_searches(page: Page, url: str) -> None:
     page.set_viewport_size(SIZE | {"height": 660})
     page.fill("#find", "action=refund outcome=denied since:2026-12-15 until:2026-12-24")
     page.press("#find", "Enter")
-    expect(page.locator("#status")).to_contain_text("found in the newest")
+    expect(page.locator("#status")).to_contain_text("These are the newest")
     expect(page.locator("#chart-total")).to_contain_text("entries")
     page.hover("#bar-44")
     picture(page, "console-chart")

@@ -9,6 +9,7 @@ import { fieldText, isValue, jsonTokens } from './json.js'
 import { formatTime, zoneName } from './times.js'
 
 const SHOWN_CELL_CHARS_MAX = 500
+const STORED_COLUMN = 1
 const CELL_FIELDS_MAX = 16
 const SUMMARIZED_CHARS_MAX = 20_000 // Parsing a page of longer messages would block the browser.
 
@@ -51,11 +52,31 @@ export function drawTable(entries, address) {
   }
   body.append(...entries.slice(body.rows.length).map(entry => createRow(entry, columns)))
   find('#log table').hidden = !entries.length
+  classifyColumns(new URLSearchParams(address.filters).has('time'))
   // The table is a single tab stop, and the arrow keys move within it.
   const tabStop = rowOf(id) ?? body.rows[0]
   for (const row of body.rows) {
     row.ariaCurrent = row.entryId === id
     find('a', row).tabIndex = row === tabStop ? 0 : -1
+  }
+}
+
+/**
+ * Mark the columns that can leave their space to the message. An `unused` column has no value. A
+ * `minor` one has the same value in each row, or has a time that the search does not use.
+ */
+function classifyColumns(hasTimeField) {
+  const headers = [...find('#log thead tr').cells]
+  for (const header of headers.slice(1, -1)) {
+    if (find('button', header)) continue // The user has added this column.
+    const cells = [...body.rows].map(row => row.cells[header.cellIndex])
+    const texts = new Set(cells.map(cell => cell.textContent))
+    const isUniform = texts.size === 1
+    const isMinor = header.cellIndex === STORED_COLUMN ? hasTimeField : isUniform
+    for (const cell of [header, ...cells]) {
+      cell.classList.toggle('unused', isUniform && texts.has('') && !cells[0].matches('.field'))
+      cell.classList.toggle('minor', isMinor)
+    }
   }
 }
 
@@ -75,18 +96,27 @@ function createRow({ id, time, by = '', topic = '', message }, columns) {
   const tokens =
     columns.length || message.length <= SUMMARIZED_CHARS_MAX ? jsonTokens(message) : null
   const fields = tokens?.filter(token => isValue(token) && !columns.includes(token.path))
-  const cell = (className, text) =>
-    createElement('td', { className }, formatOneLine(text.slice(0, SHOWN_CELL_CHARS_MAX)))
   return createElement(
     'tr',
     { className: 'row', entryId: id },
     createElement('td', {}, createElement('a', { href: linkTo({ id }) }, formatCount(id))),
-    cell('', formatRowTime(time)),
-    cell('', by),
-    cell('', topic),
-    ...columns.map(path => cell('field', fieldText(tokens ?? [], path))),
-    fields?.length ? createSummary(fields) : cell('message', message),
+    createCell('', formatRowTime(time)),
+    createCell('', by, 'by:'),
+    createCell('', topic, 'topic:'),
+    ...columns.map(path => createCell('field', fieldText(tokens ?? [], path), `${path}=`)),
+    fields?.length ? createSummary(fields) : createCell('message', message),
   )
+}
+
+/** A narrow screen has no column headings, and shows `label` before the text instead. */
+function createCell(className, text, label = '') {
+  const cell = createElement(
+    'td',
+    { className },
+    formatOneLine(text.slice(0, SHOWN_CELL_CHARS_MAX)),
+  )
+  cell.dataset.label = formatOneLine(label)
+  return cell
 }
 
 /** Return a cell that lists JSON fields in the form that the search field accepts. */
