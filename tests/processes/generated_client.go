@@ -73,13 +73,15 @@ func main() {
 	_, _, err = client.ClusterAPI.ReadHealth(login).Execute()
 	must(err)
 
-	// One node is down, so these two get 202.
-	stored, _, err = api.Append(login).AppendRequest(paid).W("all").Timeout(0).Execute()
-	must(err)
-	fmt.Println(stored.Appended.Status, stored.Appended.Log.Id, stored.Appended.GetRequired())
-	stored, _, err = api.Append(login).AppendRequest(replog.ArrayOfBatchEntryAsAppendRequest(&batch)).W("all").Timeout(0).Execute()
-	must(err)
-	fmt.Println(stored.AppendedBatch.Status, stored.AppendedBatch.First, stored.AppendedBatch.Last)
+	// One node is down, so these two get 202. A program that checks only the error must not see a success.
+	_, response, err = api.Append(login).AppendRequest(paid).W("all").Timeout(0).Execute()
+	var pending replog.Pending
+	must(json.Unmarshal(err.(*replog.GenericOpenAPIError).Body(), &pending))
+	fmt.Println(response.StatusCode, pending.Status, pending.Log.Id, pending.Required)
+	_, response, err = api.Append(login).AppendRequest(replog.ArrayOfBatchEntryAsAppendRequest(&batch)).W("all").Timeout(0).Execute()
+	var pendingBatch replog.PendingBatch
+	must(json.Unmarshal(err.(*replog.GenericOpenAPIError).Body(), &pendingBatch))
+	fmt.Println(response.StatusCode, pendingBatch.Status, pendingBatch.First, pendingBatch.Last)
 
 	_, _, err = api.Append(login).AppendRequest(paid).Expect([]string{"0"}).Execute()
 	problem := err.(*replog.GenericOpenAPIError).Model().(replog.Problem)

@@ -35,8 +35,8 @@ beyond 32 bits []
 latest [3]
 shipped orders
 topics order-17
-pending 4 3
-pending 5 6
+202 pending 4 3
+202 pending 5 6
 error 412 /problems/precondition-failed
 error 401 /problems/unauthorized
 """
