@@ -235,15 +235,16 @@ def test_private_key_is_not_created_in_a_data_directory(tmp_path):
 # --- witnesses and alerts -------------------------------------------------------------------------
 
 
-def test_late_cosignature_does_not_bring_back_an_older_checkpoint(log, notary):
+def test_late_cosignature_does_not_change_a_newer_checkpoint(log, notary):
     older = notary.open_store().newest
     notary.sign(log.append("d"))
     store = notary.open_store()
     newest = store.newest
-    for checkpoint in (newest, older):
-        store.add_cosignatures(checkpoint, [Signature("witness", bytes(4), bytes(72))])
+    signature = Signature("witness", bytes(4), b"of the newest tree")
+    store.add_cosignatures(newest, [signature])
+    store.add_cosignatures(older, [replace(signature, value=b"of the older tree")])
     for name in ("checkpoint", "checkpoints/cosigned"):
-        assert notary.directory.read(name).decode().startswith(newest.text)
+        assert notary.directory.read(name).decode() == newest.note + signature.line
 
 
 @pytest.mark.parametrize(("outcome", "requests"), [(None, 1), (TransientNotaryError("down"), 0)])
