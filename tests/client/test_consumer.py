@@ -472,6 +472,16 @@ def test_entry_that_is_dismissed_while_it_waits_for_its_retry_is_not_delivered(w
     assert handler.ids == [1]
 
 
+def test_requested_retry_runs_once_although_it_fails_again(world):
+    fill(world, 1)
+    handler = Handler(world, fails=lambda entry: True)
+    world.run_process(handler, tries=1)
+    world.run_until(lambda: world.handled_id == 1)
+    world.send_as_operator(ResolveFailedEntry(1, FailedEntryAction.RETRY))
+    world.run(8.0)
+    assert handler.ids == [1, 1]
+
+
 def test_until_now_waits_for_the_retries_of_its_workers(world):
     fill(world, 2, "order")
     run_to_the_end(world, Handler(world, fails=lambda entry: True), tries=1)

@@ -54,3 +54,11 @@ def test_late_scan_does_not_move_the_offset_back():
     progress = ConsumerProgress(lease(5))
     progress.skip_to(3)
     assert progress.snapshot().offset == 5
+
+
+def test_external_offset_is_the_last_processed_entry_and_not_the_last_scanned_one():
+    progress = ConsumerProgress(lease(1, external_id=1))
+    progress.mark_started(2)
+    progress.mark_succeeded(2)
+    progress.skip_to(5)
+    assert progress.snapshot().external_id == 2

@@ -40,7 +40,9 @@ def start_reading(limit=10):
     ],
 )
 def test_page_covers_only_the_entries_that_the_node_has_examined(response, limit, scanned_id):
-    assert finish(start_reading(limit), response).scanned_id == scanned_id
+    chunk = finish(start_reading(limit), response)
+    assert chunk.scanned_id == scanned_id
+    assert [entry.id for entry in chunk.entries] == ([5] if response.body else [])
 
 
 def test_page_that_is_cut_off_before_its_first_entry_is_read_again():

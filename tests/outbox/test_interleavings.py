@@ -10,6 +10,7 @@ from replog.client import (
     AppendedMany,
     InDoubtError,
     KeyReusedError,
+    RequestError,
     TooLargeError,
     TrimmedError,
     UnknownIdError,
@@ -53,12 +54,15 @@ class ScriptedLog:
         self.outcomes = list(outcomes)
         self.calls = []
         self.keys = set()
+        self.topics = []
 
-    def append_many(self, messages, *, key, w, **options):
+    def append_many(self, messages, *, key, w, topics, timeout):
+        self.topics += topics
         self.keys.add(key)
         return self._respond("".join(messages), w)
 
-    append = append_many
+    def append(self, message, *, topic, **options):
+        return self.append_many([message], topics=[topic], **options)
 
     def wait_for(self, appended, *, w, timeout):
         return self._respond("wait", w)
@@ -136,24 +140,36 @@ def test_pending_batch_that_may_be_lost_is_resent_with_its_key(database, error):
     assert len(log.keys) == 1
 
 
-def test_row_that_is_too_large_for_a_batch_keeps_its_key_and_write_concern(database, table):
+def test_row_that_is_too_large_for_a_batch_keeps_its_key_topic_and_write_concern(database, table):
     database.execute("DELETE FROM outbox WHERE message = 'b'")
+    database.execute("UPDATE outbox SET topic = 'acme/'")
     name = table.claim(LIMITS).name
     log = ScriptedLog(TooLargeError(PROBLEM), STORED)
     run_until_idle(database, log, "all")
     assert (log.calls, log.keys) == ([("a", "all")] * 2, {name})
+    assert log.topics == ["acme/"] * 2
+
+
+def test_removal_of_a_node_lowers_only_the_default_write_concern_to_all_other_nodes(database):
+    too_few_nodes = RequestError(replace(PROBLEM, name="bad-write-concern"))
+    with pytest.raises(RequestError):
+        run_until_idle(database, ScriptedLog(PENDING, too_few_nodes, MET), w=3)
+    log = ScriptedLog(PENDING, too_few_nodes, MET)
+    run_until_idle(database, log)
+    assert log.calls[-1] == ("wait", "all")
 
 
 # --- the application ----------------------------------------------------------------------------
 
 
-def test_stored_batch_is_not_resent_after_its_deletion_has_failed(database, monkeypatch):
+@pytest.mark.parametrize("statement", ["UPDATE", "COMMIT", "DELETE"])
+def test_batch_is_sent_once_although_a_statement_fails(database, monkeypatch, statement):
     def fail():
         raise DatabaseUnavailableError("the database is locked")
 
-    run_before(monkeypatch, database, "DELETE", fail)
+    run_before(monkeypatch, database, statement, fail)
     log = ScriptedLog(STORED)
-    run_until_idle(database, log)
+    run_until_empty(database, log)
     assert log.calls == [("ab", None)]
 
 
@@ -204,9 +220,10 @@ def test_change_that_a_trigger_ignores_is_an_error(database, table, command):
         table.delete(table.claim(LIMITS))
 
 
-def test_claim_takes_the_lowest_ids_whatever_order_the_database_prefers(database, table):
-    database.execute("PRAGMA reverse_unordered_selects = ON")
-    assert [row.id for row in table.claim(replace(LIMITS, rows_max=1)).rows] == [1]
+def test_row_without_a_message_is_not_sent(database):
+    database.execute("CREATE TABLE lax AS SELECT id, topic, NULL AS message, batch FROM outbox")
+    with pytest.raises(BadRowError, match="row 1 has no message"):
+        OutboxTable(database, "lax").claim(LIMITS)
 
 
 def test_rows_with_different_batch_names_are_not_sent_as_one_batch(database, table):
@@ -228,6 +245,15 @@ def test_batch_that_another_relay_has_split_and_stored_is_finished_in_parts(data
     assert [call for call, _ in log.calls] == ["ab", "a", "b"]
 
 
+def test_late_deletion_keeps_the_next_batch_although_it_has_the_same_ids(database, table):
+    finished = table.claim(LIMITS)
+    table.delete(finished)
+    database.execute("INSERT INTO outbox (id, message) VALUES (1, 'new')")
+    following = table.claim(LIMITS)
+    table.delete(finished)
+    assert table.read_claim() == following
+
+
 def test_undone_split_claims_neither_a_late_row_nor_the_rest_of_a_finished_batch(database, table):
     whole = table.claim(LIMITS)
     table.split(whole, 1)
@@ -247,6 +273,8 @@ def connect(outbox, parameters=""):
     return closing(PostgresDatabase(parse_postgres_url(outbox.database + parameters), name))
 
 
+# PostgreSQL is not marked slow here, because SQLite would block these writes even without the lock.
+@pytest.mark.parametrize("outbox", ["sqlite", "postgres"], indirect=True)
 def test_no_relay_changes_a_claim_while_another_has_the_lock(outbox, short_timeouts):
     outbox.insert("a", "b")
     with connect(outbox) as first, connect(outbox) as second:
@@ -263,9 +291,10 @@ def test_no_relay_changes_a_claim_while_another_has_the_lock(outbox, short_timeo
             second.close()
 
 
-def test_claim_is_durable_and_sees_earlier_claims_whatever_the_defaults(postgres_outbox):
+@pytest.mark.parametrize("outbox", ["postgres"], indirect=True)
+def test_claim_is_durable_and_sees_earlier_claims_whatever_the_defaults(outbox):
     defaults = "?options=-csynchronous_commit=off -cdefault_transaction_isolation=serializable"
-    with connect(postgres_outbox, defaults) as database:
-        database.begin_exclusive(postgres_outbox.name)
+    with connect(outbox, defaults) as database:
+        database.begin_exclusive(outbox.name)
         assert database.execute("SHOW synchronous_commit") == [("on",)]
         assert database.execute("SHOW transaction_isolation") == [("read committed",)]

@@ -1,6 +1,6 @@
-"""PostgreSQL's safeguards with scripted results, because `make test` starts no database server.
+"""What the relay concludes from PostgreSQL's catalog and query plans, with scripted results.
 
-The slow tests in test_startup.py and test_interleavings.py show their effect on a real server.
+The slow tests in test_startup.py run the same queries on a real server.
 """
 
 import pytest
@@ -15,7 +15,6 @@ class ScriptedPostgres(PostgresDatabase):
 
     def __init__(self, **rows_by_keyword):
         super().__init__(parse_postgres_url("postgresql:///shop"), TableName.parse("outbox"))
-        self.statements = []
         self.rows_by_keyword = {
             "transaction_read_only": [(False, "server")],
             "to_regclass": [(1, "public.outbox")],
@@ -25,18 +24,10 @@ class ScriptedPostgres(PostgresDatabase):
         }
 
     def execute(self, statement):
-        self.statements.append(statement)
         return next((rows for word, rows in self.rows_by_keyword.items() if word in statement), [])
 
     def _describe_database(self):
         return "the database shop"
-
-
-def test_claim_requests_a_lock_a_fresh_snapshot_and_a_durable_commit():
-    database = ScriptedPostgres()
-    database.begin_exclusive("outbox")
-    for clause in ("pg_advisory_xact_lock(", "READ COMMITTED", "synchronous_commit = on"):
-        assert clause in "".join(database.statements)
 
 
 @pytest.mark.parametrize(

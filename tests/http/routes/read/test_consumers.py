@@ -91,7 +91,7 @@ def test_commit_with_a_value_of_the_wrong_type_names_the_field(field):
 
 @pytest.mark.parametrize(
     ("fields", "offset"),
-    [({}, 2), ({"if_new": "now"}, 5), ({"if_new": 4}, 3), ({"handled_id": 4}, 4)],
+    [({}, 2), ({"if_new": "now"}, 5), ({"if_new": 4}, 3), ({"handled_id": 0}, 0)],
 )
 def test_new_consumer_starts_exactly_where_it_asks(master, fields, offset):
     response = master.request("admin", "POST", "/new", {"holder": "a", **fields})
@@ -166,6 +166,7 @@ def test_response_to_a_retry_has_no_lease_and_no_error_that_the_token_may_not_re
         ("PUT", "", {"lease": "1-1", "handled_id": 5, "failed": {}}, False),
         ("PUT", "", {"lease": "1-1", "handled_id": 5, "release": True}, False),
         ("POST", "/failed/3/retry", None, False),
+        ("DELETE", "", None, False),
     ],
 )
 def test_forwarded_change_names_its_caller_and_is_repeated_only_if_that_is_harmless(
