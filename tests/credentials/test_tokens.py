@@ -117,3 +117,14 @@ def test_action_of_the_tokens_command_is_not_taken_for_a_file(tmp_path, monkeypa
     result = invoke("token", *arguments)
     assert (result.exit_code, result.stdout, list(tmp_path.iterdir())) == (2, "", [])
     assert f"replog tokens {arguments[0]}" in result.stderr
+
+
+def test_reload_removes_a_token_when_the_file_returns_to_its_first_content(tmp_path):
+    path = tmp_path / "tokens"
+    path.write_text(first := f"orders append {SECRET}")
+    file = TokensFile(str(path))
+    added = add_token(str(path), "guest", "read")
+    assert file.reload()
+    path.write_text(first)
+    assert file.reload()
+    assert not file.tokens.identify(added).rights

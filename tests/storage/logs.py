@@ -86,16 +86,21 @@ def build_field_index(log):
     return entries
 
 
-def extend_backup(backup, log, committed=None):
-    """Copy the committed entries to a backup, as `replog backup` does, and return the backup."""
+def listed_segments(log, committed=None):
+    """Return the committed segments, as `GET /segments` lists them."""
     found = lookup.committed_segments(
         log.segment_set, log.head.last_id if committed is None else EntryId(committed)
     )
-    sizes = {one.first_id: one.end.offset for one in found}
-    listed = [
+    return [
         ListedSegment(one.first_id, one.end.head.last_id, one.end.offset, one.end.head.hash.hex())
         for one in found
     ]
+
+
+def extend_backup(backup, log, committed=None):
+    """Copy the committed entries to a backup, as `replog backup` does, and return the backup."""
+    listed = listed_segments(log, committed)
+    sizes = {one.first: one.bytes for one in listed}
     fetch = lambda first, start: lookup.read_segment(log.segment_set, first, start, sizes[first])  # noqa: E731
     backup.extend(log.log_id, listed, fetch)
     return backup

@@ -5,12 +5,15 @@ import json
 import time
 from math import inf
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from replog.http.peers.forwarding import MASTER_CHECK_INTERVAL_S, ForwardedRequest, Forwarder
-from replog.http.peers.peer_client import NoResponseError
+from replog.http.peers.peer_client import NoConnectionError, NoResponseError
+from replog.http.problems import PROBLEMS, HttpError
 from replog.node.monitoring.status import Role
+from tests.http.fake_node import URLS, FakeNode
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until, within_deadline
 
@@ -130,3 +133,42 @@ def test_request_that_expires_during_the_check_for_a_new_master_does_not_end_the
     forwarder, errors = Forwarder(node, never_responds), []
     asyncio.run(run())
     assert errors == []
+
+
+def test_forwarded_request_keeps_its_path_and_only_the_type_of_the_clients_headers():
+    content_type = (b"content-type", b"application/json")
+    headers = [content_type, (b"replog-by", b"admin"), (b"authorization", b"Bearer secret")]
+    scope = {"method": "GET", "path": "/consumers/a?b", "query_string": b"", "headers": headers}
+    request = ForwardedRequest.copy_of(scope)
+    assert (request.target, request.headers) == ("/consumers/a%3Fb", [content_type])
+
+
+@pytest.mark.parametrize(
+    ("headers", "is_repeatable", "attempts", "problem"),
+    [
+        ([], False, 1, "no-answer"),
+        ([], True, 2, "no-answer"),
+        ([(b"replog-passed-on", b"1")], True, 0, "not-ready"),
+    ],
+)
+async def test_unanswered_change_stays_in_doubt_and_is_repeated_only_if_that_is_safe(
+    headers, is_repeatable, attempts, problem
+):
+    node = FakeNode(Role.SECONDARY)
+    node.has_failover = True
+    node.master_url = URLS[1]
+    make_request = Mock(return_value=ForwardedRequest("PUT", "/"))
+
+    async def fail(*_, **__):
+        if make_request.call_count == 1:
+            raise NoResponseError("the connection was lost")
+        node.stopping.set()
+        raise NoConnectionError("the connection was refused")
+
+    scope = {"method": "PUT", "headers": headers}
+    with pytest.raises(HttpError) as raised:
+        await Forwarder(node, fail).on_master(
+            scope, make_request, Mock(), timeout_s=inf, is_repeatable=is_repeatable
+        )
+    assert make_request.call_count == attempts
+    assert raised.value.problem.status == PROBLEMS[problem].status

@@ -1,0 +1,215 @@
+"""The order of the steps in a round of `replog backup`, while the node's log changes."""
+
+from contextlib import nullcontext
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+
+from replog.backup.bucket_backup import BucketView
+from replog.backup.offsets import ConsumerOffset, load_offsets
+from replog.cli.backups import backup_job
+from replog.cli.backups.backup_job import BackupJob, ContinuousBackup, UnconfirmedError
+from replog.cli.output import CommandError, ExitCode
+from replog.core.errors import BucketError
+from replog.storage.format.listing import SegmentListing
+from tests.storage.logs import LOG_ID, SEGMENTS, append, files_of, listed_segments, new_log
+from tests.support.memory_bucket import URL, MemoryBucket
+
+TRACKER = "backup:offsite"
+
+
+class SourceNode:
+    """A stand-in for `NodeClient`. Like some proxies, it ignores the range of a request.
+
+    Attributes:
+        before: For a path or for "confirm", what happens just before that request.
+    """
+
+    url = "the node"
+
+    def __init__(self):
+        self.disk, self.log = new_log(segment_bytes_max=2000)
+        self.offsets = {}
+        self.before = {}
+        self.committed_id = None
+        self.is_confirmed = True
+        self.status = Mock(log_id=LOG_ID, damage=(), missing_id=0, members=(), secondaries=())
+        self.client = self
+        self.endpoints = Mock(urls=[self.url], node=lambda _: nullcontext(self))
+        self.suggest = str
+        for _ in range(20):
+            self.append_and_consume()
+
+    def append_and_consume(self):
+        self.offsets["mailer"] = append(self.log, "text").last_id
+
+    def health(self):
+        return self.status
+
+    def set_consumer(self, name, next_id):
+        self.offsets[name] = next_id - 1
+
+    def is_up_to_date(self):
+        self.before.pop("confirm", Mock())()
+        return self.is_confirmed
+
+    def request(self, method, path, **_):
+        self.before.pop(path, Mock())()
+        if path == "/segments":
+            listing = SegmentListing(LOG_ID, listed_segments(self.log, self.committed_id))
+            body = msgspec.json.encode(listing)
+        elif path == "/consumers":
+            body = msgspec.json.encode([ConsumerOffset(*item, {}) for item in self.offsets.items()])
+        else:
+            body = files_of(self.disk)[f"{SEGMENTS}/{path.rpartition('/')[2]:0>20}.ndjson"]
+        return SimpleNamespace(status=200, body=body)
+
+
+@pytest.fixture
+def source():
+    return SourceNode()
+
+
+@pytest.fixture
+def bucket(monkeypatch):
+    bucket = MemoryBucket()
+    monkeypatch.setattr("replog.backup.bucket.Bucket", lambda _: bucket)
+    return bucket
+
+
+@pytest.fixture
+def job(bucket):
+    return BackupJob(URL, "offsite")
+
+
+@pytest.fixture
+def follower(bucket, source, monkeypatch):
+    monkeypatch.setattr(backup_job, "first_reachable", lambda _: source.url)
+    return ContinuousBackup(partial(BackupJob, URL, "offsite"), source.endpoints)
+
+
+def snapshot(bucket):
+    return load_offsets(BucketView(bucket), URL)
+
+
+@pytest.mark.parametrize(
+    ("step", "last_id"), [("confirm", 21), ("/segments", 21), ("/consumers", 20)]
+)
+def test_entry_during_a_round_is_neither_skipped_nor_repeated(job, source, bucket, step, last_id):
+    source.before[step] = source.append_and_consume
+    job.update(source)
+    assert job.backup.head.last_id == source.offsets[TRACKER] == last_id
+    assert snapshot(bucket).consumers(last_id)["mailer"].handled_id == last_id
+    assert snapshot(bucket).log_start == 1
+
+
+def test_backup_is_complete_as_of_the_start_of_its_round(job, source, bucket, monkeypatch):
+    clock = SimpleNamespace(time_ns=lambda: source.log.head.last_id * 1_000_000)
+    monkeypatch.setattr(backup_job, "time", clock)
+    source.before["confirm"] = source.append_and_consume
+    job.update(source)
+    assert snapshot(bucket).time_ms == 20
+
+
+def test_lagging_node_does_not_replace_the_offsets(job, source, bucket):
+    job.update(source)
+    before = snapshot(bucket)
+    source.committed_id = 19
+    source.offsets["mailer"] = 5
+    with pytest.raises(UnconfirmedError):
+        job.update(source)
+    assert snapshot(bucket) == before
+
+
+def test_round_without_a_master_is_recorded_as_unconfirmed(job, source, bucket):
+    source.is_confirmed = False
+    with pytest.raises(UnconfirmedError):
+        job.update(source)
+    assert not snapshot(bucket).is_confirmed
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        {"damage": ["a segment"]},
+        {"status": "damaged"},
+        {"missing_id": 3},
+        {"role": "secondary", "reasons": ["it is behind"]},
+    ],
+)
+def test_node_that_lacks_entries_completes_no_backup(job, source, bucket, fault):
+    source.log.trimmer.trim(source.log.segment_set.segments[1].start.head)
+    source.is_confirmed = False
+    source.before["/segments/" + str(source.log.first_id)] = partial(
+        source.status.configure_mock, **fault
+    )
+    with pytest.raises(CommandError, match="incomplete"):
+        job.update(source)
+    assert (snapshot(bucket), TRACKER in source.offsets) == (None, False)
+
+
+def test_failed_read_of_the_offsets_is_not_stored_as_no_consumers(job, source, bucket):
+    source.before["/consumers"] = Mock(side_effect=CommandError("busy", ExitCode.ENVIRONMENT))
+    with pytest.raises(CommandError):
+        job.update(source)
+    assert snapshot(bucket) is None
+
+
+def test_offsets_are_stored_by_the_round_after_a_failed_upload(job, source, bucket):
+    job.update(source)
+    source.offsets["mailer"] = 5
+    bucket.refuse_request(1, verb="put")
+    with pytest.raises(BucketError):
+        job.update(source)
+    job.update(source)
+    assert snapshot(bucket).consumers(20)["mailer"].handled_id == 5
+
+
+@pytest.mark.parametrize("released_id", [1, 20])
+def test_retention_is_held_back_until_a_lost_segment_is_copied(job, source, bucket, released_id):
+    job.update(source)
+    source.offsets[TRACKER] = released_id
+    del bucket.objects[bucket.keys("segments/")[0]]
+    during_copy = {}
+    source.before["/segments/1"] = lambda: during_copy.update(source.offsets)
+    BackupJob(URL, "offsite").update(source)
+    assert (during_copy[TRACKER], source.offsets[TRACKER]) == (0, 20)
+
+
+def test_retention_is_held_back_before_a_lost_last_segment_is_copied(job, source, bucket):
+    job.update(source)
+    del bucket.objects[bucket.keys("tail/")[0]]
+    bucket.refuse_request(1, verb="put")
+    with pytest.raises(BucketError):
+        BackupJob(URL, "offsite").update(source)
+    assert source.offsets[TRACKER] == source.log.segment_set.segments[-1].first_id - 1
+
+
+def test_follower_lists_the_bucket_again_after_a_failed_upload(follower, bucket, monkeypatch):
+    monkeypatch.setattr("replog.backup.bucket_backup.RECHECKED_SEGMENTS_MAX", 0)
+    bucket.refuse_request(1, verb="put")
+    assert "SlowDown" in follower.run_round()
+    assert follower.run_round() is None
+    assert f"segments/{1:020}.ndjson" in bucket.objects
+
+
+def test_follower_of_an_idle_log_refills_the_bucket(follower, bucket, monkeypatch):
+    monkeypatch.setattr(backup_job, "REOPEN_EVERY_S", 0)
+    follower.run_round()
+    keys = bucket.keys("")
+    bucket.objects.clear()
+    assert follower.run_round() is None
+    assert bucket.keys("") == keys
+
+
+def test_discovered_node_with_another_log_is_not_copied(follower, source, bucket):
+    stranger = SourceNode()
+    stranger.status.log_id = "another log"
+    source.status.members = ["stranger"]
+    source.endpoints.node = lambda url: nullcontext(stranger if url == "stranger" else source)
+    source.before["/segments"] = Mock(side_effect=CommandError("busy", ExitCode.ENVIRONMENT))
+    assert "does not have the cluster's log" in follower.run_round()
+    assert bucket.objects == {}
