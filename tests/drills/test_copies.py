@@ -81,7 +81,8 @@ def test_staging_copy_has_the_entries_of_production_but_no_access_to_it(producti
     assert not steps.skipped
 
     wait_for_three_voters(workstation)
-    workstation.run("replog append -w all only-in-staging")
+    workstation.run("replog append only-in-staging")
+    wait_until(lambda: "only-in-staging" in workstation.run(READ), "the entry is visible")
     assert workstation.run(READ).split() == ["before-the-copy", "only-in-staging"]
     assert production.machines["workstation"].run(READ).split() == ["before-the-copy"]
     refused = workstation.attempt("replog get --url URL", URL=originals[0].url)
