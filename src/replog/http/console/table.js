@@ -100,7 +100,7 @@ function createRow({ id, time, by = '', topic = '', message }, columns) {
     'tr',
     { className: 'row', entryId: id },
     createElement('td', {}, createElement('a', { href: linkTo({ id }) }, formatCount(id))),
-    createCell('', formatRowTime(time)),
+    createCell('', formatRowTime(time), 'stored '),
     createCell('', by, 'by:'),
     createCell('', topic, 'topic:'),
     ...columns.map(path => createCell('field', fieldText(tokens ?? [], path), `${path}=`)),
