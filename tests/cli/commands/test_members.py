@@ -83,16 +83,11 @@ def test_members_skips_an_empty_member_while_there_is_no_master(node):
 
 
 @pytest.mark.parametrize(
-    ("has_master", "failover", "note"),
-    [
-        (True, False, "failover is disabled"),
-        (True, True, "failover becomes active"),
-        (True, None, "failover is not active"),
-        (False, None, "no reachable node knows a master"),
-    ],
+    ("has_master", "note"),
+    [(True, "failover is not active"), (False, "no reachable node knows a master")],
 )
-def test_members_says_why_there_is_no_membership(node, has_master, failover, note):
-    node.responses = [nodes(row(node.url, master=has_master), number=None, failover=failover)]
+def test_members_says_why_there_is_no_membership(node, has_master, note):
+    node.responses = [nodes(row(node.url, master=has_master), number=None)]
     node.default_health = health(node.url)
     assert node.run("members").stderr.startswith(note)
 

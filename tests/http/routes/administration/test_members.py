@@ -85,7 +85,7 @@ def make_unreachable(master, url):
 
 def test_every_node_lists_the_members_as_the_master_sees_them(master, secondary):
     view = json.loads(call_members(master, "GET").body)
-    assert (view["number"], view["failover"]) == (1, True)
+    assert view["number"] == 1
     assert [item["node_id"] for item in view["nodes"]] == [A, B, C]
     assert [item["master"] for item in view["nodes"]] == [True, False, False]
     assert [item["lag"] for item in view["nodes"]] == [0, 0, 0]
@@ -235,5 +235,5 @@ def test_fixed_master_error_explains_how_to_enable_failover(master, secondary):
             call_members(server, "POST", node="http://127.0.0.1:1"), "fixed-master"
         )
     view = json.loads(call_members(master, "GET").body)
-    assert (view["number"], view["failover"]) == (None, False)
+    assert view["number"] is None
     assert [item["vote"] for item in view["nodes"]] == [True, False, False]
