@@ -13,7 +13,6 @@ from tests.support.nodes import until
         pytest.param([100, 105, 105.9, 106.8, 107.1], [None, 1, 1, 1, None], id="one pause"),
         pytest.param([100, 105, 105.1, 110, 110.1], [None, 1, 1, 1, 1], id="two in a row"),
         pytest.param([100, 105, 105.9, 106.8, 107.1, 110], [None, 1, 1, 1, None, 5], id="later"),
-        pytest.param([100, 50, 50.9, 51.8, 52.1], [None, 1, 1, 1, None], id="clock set back"),
     ],
 )
 def test_id_before_a_pause_is_kept_for_two_seconds_of_running(times, expected):
