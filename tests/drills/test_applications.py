@@ -97,6 +97,7 @@ class ApplicationDrill:
         with self.cluster.client() as client:
             client.set_consumer(CONSUMER, "start")
         wait_until(lambda: holder.output().count(notice) > earlier, "the replay begins")
+        self.shop.wait_working(4 * DEADLINE_S)  # A late round replays thousands of events.
 
     def kill_master(self):
         master = self.cluster.master()
