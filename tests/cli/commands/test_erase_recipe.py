@@ -70,8 +70,13 @@ def review(backup, text):
         (ADDRESS, 30 * MESSAGES, OTHER_ADDRESSES),
         ("ller", MESSAGES + ENCODED_MESSAGES, OTHER_ADDRESSES),
         (r"m\u00fcller", ENCODED_MESSAGES[:5], []),
+        (
+            "Jürgen",
+            [json.dumps({"name": "Jürgen Müller"}), "Müller, Jürgen", "call JÜRGEN MÜLLER today"],
+            ["Jürgen Möller", "Möller, Jürgen", "Hans-Jürgen Müller", "jürgen müllerschön"],
+        ),
     ],
-    ids=["address", "ascii-part", "escaped"],
+    ids=["address", "ascii-part", "escaped", "first-name"],
 )
 def test_recipe_erases_each_spelling_of_a_person_and_nobody_else(tmp_path, text, messages, others):
     backup = tmp_path / "backup"
