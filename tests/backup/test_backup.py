@@ -2,9 +2,11 @@
 
 from itertools import count
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
+from replog import ClientError
 from replog.backup.backup import Backup, CannotResumeError, DirectoryStore, DivergedHistoryError
 from replog.core.errors import StorageError
 from replog.core.membership import Members
@@ -18,6 +20,7 @@ from tests.storage.logs import (
     everything,
     extend_backup,
     files_of,
+    listed_segments,
     new_log,
     open_log,
 )
@@ -242,3 +245,46 @@ def test_backup_completes_a_truncated_file(log, disk, at, size):
 
     assert run(disk, log).head == log.head
     assert files(disk) == whole
+
+
+@pytest.mark.parametrize("offset", [0, -10], ids=["extra-byte", "wrong-hash"])
+def test_backup_replaces_an_older_file_with_a_wrong_end(log, disk, offset):
+    run(disk, log)
+    whole = files(disk)
+    name = min(whole)
+    file = disk.open(f"{DIRECTORY}/segments/{name}", writable=True)
+    file.write_at(len(whole[name]) + offset, b"x")
+    run(disk, log)
+    assert files(disk) == whole
+
+
+def test_backup_replaces_a_last_file_that_holds_another_segment(disk):
+    _, log = new_log(segment_bytes_max=1)
+    for text in ("long" * 100, "short"):
+        append(log, text)
+    run(disk, log)
+    whole = files(disk)
+    disk.open(f"{DIRECTORY}/segments/{max(whole)}", writable=True).write_at(0, whole[min(whole)])
+    run(disk, log)
+    assert files(disk) == whole
+
+
+def test_running_backup_replaces_its_last_segment_if_that_is_sealed_and_lost(disk):
+    source, log = new_log(segment_bytes_max=1)
+    append(log, "first")
+    backup = run(disk, log)
+    lose(disk, min(files(disk)))
+    append(log, "second")
+    extend_backup(backup, log)
+    assert files(disk) == files(source)
+
+
+def test_copy_that_a_node_interrupted_is_marked_and_continues_only_with_its_log(source, log, disk):
+    backup = Backup(DirectoryStore(disk, DIRECTORY))
+    fetch = Mock(side_effect=[min(files(source).items())[1], ClientError("the node stopped")])
+    with pytest.raises(ClientError):
+        backup.extend(log.log_id, listed_segments(log), fetch)
+    assert disk.exists(f"{DIRECTORY}/marks")
+    with pytest.raises(CannotResumeError):
+        backup.extend("log-2", [], fetch)
+    assert extend_backup(backup, log).head == log.head

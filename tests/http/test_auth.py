@@ -252,3 +252,8 @@ async def test_open_token_file_does_not_show_the_setup_for_nodes_to_a_client(tmp
     _, setup = checks_routes(check, Access(write_tokens(tmp_path, "open")))
     await setup.handler(Mock(scope={"headers": head_of("admin").headers}))
     check.setup.assert_called_once_with(for_node=False)
+
+
+async def test_limited_token_cannot_ask_about_the_key_of_a_delivery(secured):
+    response = await secured.ask(ACME, "GET", f"/logs/1/acks?key=ingest-{'0' * 32}")
+    assert response.status_code == 403

@@ -213,3 +213,10 @@ def test_discovered_node_with_another_log_is_not_copied(follower, source, bucket
     source.before["/segments"] = Mock(side_effect=CommandError("busy", ExitCode.ENVIRONMENT))
     assert "does not have the cluster's log" in follower.run_round()
     assert bucket.objects == {}
+
+
+def test_retention_is_released_only_after_the_offsets_are_stored(job, source, bucket):
+    bucket.refuses = lambda verb, key: (verb, key) == ("put", "consumers.json")
+    with pytest.raises(BucketError):
+        job.update(source)
+    assert TRACKER not in source.offsets

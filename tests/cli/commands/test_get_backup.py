@@ -416,3 +416,51 @@ def test_bad_input_is_refused_before_any_output(bucket, tmp_path):
     assert (get("--where", "$.n=1").exit_code, bucket.requests) == (2, [])
     for location, code in {"": 2, "gs://logs": 2, tmp_path / "absent": 1, __file__: 1}.items():
         assert outcome(get("-o", "json", backup=location)) == (code, [])
+
+
+def test_period_includes_every_segment_of_its_first_millisecond(bucket):
+    history = make_history(3, steps_ms=[0])
+    bucket.objects = history.objects
+    assert outcome(get("--since", history.times[1])) == (0, ids(1, 30))
+    assert outcome(get("--until", history.times[1])) == (0, [])
+
+
+def test_topic_does_not_include_another_topic_of_the_same_batch(bucket):
+    entries = json.loads(get("--topic", "*", "-o", "json").stdout)
+    for topic, name in (("order-1", "order-1"), ("us*", "usér")):
+        expected = [entry["id"] for entry in entries if entry.get("topic") == name]
+        assert expected
+        assert outcome(get("--topic", topic)) == (0, expected)
+
+
+def test_cursor_of_another_log_prints_nothing(bucket):
+    assert outcome(get("--from", "5-00000000")) == (1, [])
+
+
+def test_only_segment_is_not_printed_if_marks_has_another_hash(bucket):
+    bucket.objects = make_history(1).objects
+    bucket.objects[key_of(1)] = make_history(1, log_id="cd" * 16).objects[key_of(1)]
+    assert outcome(get()) == (7, [])
+
+
+def test_first_entry_of_a_lost_segment_is_damage_and_not_absent(bucket):
+    del bucket.objects[key_of(21)]
+    assert outcome(get(21)) == (7, [])
+
+
+def test_gap_within_the_first_millisecond_of_a_period_is_damage(bucket):
+    history = make_history(3, steps_ms=[0])
+    bucket.objects = history.objects
+    del bucket.objects[key_of(11)]
+    assert outcome(get("--since", history.times[1])) == (7, ids(1, 10))
+
+
+def test_corrupt_time_does_not_move_the_start_of_a_period(bucket):
+    bucket.objects[key_of(21)] = with_last_year(bucket.objects[key_of(21)], b"2001")
+    assert outcome(get("--since", SPREAD.times[15])) == (7, ids(15, 28))
+
+
+def test_last_segment_of_another_log_is_not_printed_although_marks_is_lost(bucket):
+    bucket.objects[key_of(51)] = OTHER_LOG.objects[key_of(51)]
+    del bucket.objects["marks"]
+    assert outcome(get(54)) == (7, [])

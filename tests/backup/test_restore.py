@@ -1,0 +1,122 @@
+"""A restore copies exactly what it has verified, and says what the result may lack."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from replog.backup.backup import Backup, DirectoryStore
+from replog.backup.offsets import OffsetSnapshot
+from replog.backup.restore import restore_backup
+from replog.backup.rewriter import RestorePoint
+from replog.backup.view import find_period
+from replog.cli.backups.backup_restore import require_intact
+from replog.cli.backups.directory_check import verify_directory
+from replog.cli.output import CommandError
+from replog.core.errors import StorageError
+from replog.node.startup.restore_target import RestoreTarget, open_restore_target
+from replog.storage.files import PosixFilesystem
+from replog.storage.node_state import StoredNodeState
+from tests.storage.logs import TIME_MS, append, extend_backup, new_log
+
+
+@pytest.fixture
+def log():
+    _, log = new_log(segment_bytes_max=1)
+    for _ in range(3):
+        append(log, "text", epoch=7)
+    return log
+
+
+def back_up(log, path):
+    backup = extend_backup(Backup(DirectoryStore(PosixFilesystem(), path)), log)
+    backup.store_offsets(OffsetSnapshot(log.head.hash.hex(), TIME_MS, [], log_start=1))
+    return verify_directory(path)
+
+
+@pytest.fixture
+def source(log, tmp_path):
+    return back_up(log, str(tmp_path / "backup"))
+
+
+@pytest.fixture
+def target(tmp_path):
+    with open_restore_target(str(tmp_path / "data")) as target:
+        yield target
+
+
+def segment(source, first_id):
+    return Path(source.path, "segments", f"{first_id:020}.ndjson")
+
+
+def test_backup_that_grows_after_its_verification_is_restored_as_verified(log, source, target):
+    append(log, "later")
+    back_up(log, source.path)
+    assert restore_backup(source, target, RestorePoint()).head.last_id == 3
+
+
+@pytest.mark.parametrize("first_id", [2, 3])
+def test_corruption_after_the_verification_fails_the_restore(source, target, first_id):
+    path = segment(source, first_id)
+    path.write_bytes(path.read_bytes().replace(b"text", b"test"))
+    with pytest.raises(StorageError, match="has changed"):
+        restore_backup(source, target, RestorePoint())
+    assert not Path(target.directory, "segments").exists()
+
+
+def test_restored_directory_records_its_epoch_and_its_durable_end(source, target):
+    restore_backup(source, target, RestorePoint())
+    restored = verify_directory(target.directory)
+    assert restored.state.epoch == 7
+    segment(restored, 3).unlink()
+    assert verify_directory(target.directory).damage
+
+
+@pytest.mark.parametrize(
+    ("is_confirmed", "is_of_the_end"), [(True, True), (True, False), (False, True)]
+)
+def test_only_a_confirmed_round_shows_that_no_entry_came_later(
+    source, target, is_confirmed, is_of_the_end
+):
+    head = source.head.hash.hex() if is_of_the_end else "an earlier end"
+    source = replace(source, offsets=OffsetSnapshot(head, TIME_MS + 9, [], is_confirmed))
+    restored = restore_backup(source, target, RestorePoint(time_ms=TIME_MS + 9))
+    assert (restored.shortfalls == ()) is (is_confirmed and is_of_the_end)
+
+
+@pytest.mark.parametrize("name", ["marks", "consumers.json"])
+def test_restore_warns_of_a_lost_file(source, target, name):
+    Path(source.path, name).unlink()
+    [shortfall] = restore_backup(verify_directory(source.path), target, RestorePoint()).shortfalls
+    assert f"{name} is missing" in shortfall
+
+
+def test_restore_warns_that_a_secondary_may_lack_entries(source, target):
+    source = replace(source, state=StoredNodeState(node_id="secondary", epoch_owner="master"))
+    [shortfall] = restore_backup(source, target, RestorePoint()).shortfalls
+    assert "not the last master" in shortfall
+
+
+@pytest.mark.parametrize("lost_id", [1, 3])
+def test_lost_segment_before_the_restore_point_is_refused(source, lost_id):
+    segment(source, lost_id).unlink()
+    with pytest.raises(CommandError):
+        require_intact(verify_directory(source.path), RestorePoint(3))
+
+
+def test_corrupt_offsets_are_refused(source):
+    Path(source.path, "consumers.json").write_text("corrupt")
+    with pytest.raises(CommandError):
+        require_intact(verify_directory(source.path), RestorePoint())
+
+
+def test_end_is_marked_before_the_directory_counts_as_a_log(source, target, monkeypatch):
+    marks = Path(target.directory, "marks")
+    seen = []
+    monkeypatch.setattr(RestoreTarget, "store_state", lambda *_: seen.append(marks.read_bytes()))
+    restored = restore_backup(source, target, RestorePoint())
+    assert restored.head.hash.hex().encode() in seen[0]
+
+
+def test_period_includes_the_segments_that_end_in_its_first_millisecond(source):
+    assert find_period(source.disk, TIME_MS, RestorePoint()).start <= 1
