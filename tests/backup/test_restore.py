@@ -110,7 +110,10 @@ def test_corrupt_offsets_are_refused(source):
         require_intact(verify_directory(source.path), RestorePoint())
 
 
-def test_end_is_marked_before_the_directory_counts_as_a_log(source, target, monkeypatch):
+def test_end_is_marked_before_the_directory_counts_as_a_log(tmp_path, target, monkeypatch):
+    _, log = new_log()
+    append(log, "text")
+    source = back_up(log, str(tmp_path / "backup"))
     marks = Path(target.directory, "marks")
     seen = []
     monkeypatch.setattr(RestoreTarget, "store_state", lambda *_: seen.append(marks.read_bytes()))
