@@ -77,6 +77,8 @@ class System(DeployedCluster):
         self.procedures: list[Procedure] = []
         self.programs: list[Program] = []
         self.ledger = Ledger.of(OldLog(entries=240, segments=60, first_id=233))
+        if release_on is not None:  # The drill ends with two releases, which `doctor` reports.
+            self.ledger.allowed_findings.append(f"runs version {release}")
         self._cleanup = ExitStack()
 
     def __enter__(self) -> Self:
