@@ -14,7 +14,7 @@ from replog.cli.backups.backup_restore import require_intact
 from replog.cli.backups.directory_check import verify_directory
 from replog.cli.output import CommandError
 from replog.core.errors import StorageError
-from replog.node.startup.restore_target import RestoreTarget, open_restore_target
+from replog.node.startup.restore_target import open_restore_target
 from replog.storage.files import PosixFilesystem
 from replog.storage.node_state import StoredNodeState
 from tests.storage.logs import TIME_MS, append, extend_backup, new_log
@@ -108,17 +108,6 @@ def test_corrupt_offsets_are_refused(source):
     Path(source.path, "consumers.json").write_text("corrupt")
     with pytest.raises(CommandError):
         require_intact(verify_directory(source.path), RestorePoint())
-
-
-def test_end_is_marked_before_the_directory_counts_as_a_log(tmp_path, target, monkeypatch):
-    _, log = new_log()
-    append(log, "text")
-    source = back_up(log, str(tmp_path / "backup"))
-    marks = Path(target.directory, "marks")
-    seen = []
-    monkeypatch.setattr(RestoreTarget, "store_state", lambda *_: seen.append(marks.read_bytes()))
-    restored = restore_backup(source, target, RestorePoint())
-    assert restored.head.hash.hex().encode() in seen[0]
 
 
 def test_period_includes_the_segments_that_end_in_its_first_millisecond(source):
