@@ -93,6 +93,9 @@ def test_values_that_only_resemble_times_get_no_warning(warnings_of):
         ("2024-11-03 01:30 PDT", PACIFIC, "2024-11-03T08:30:00Z"),
         ("2024-11-03 01:30 PST", PACIFIC, "2024-11-03T09:30:00Z"),
         ("2024-11-03 01:30 Pacific Standard Time", PACIFIC, "2024-11-03T09:30:00Z"),
+        ("2024-11-03 01:30 PST (Pacific Standard Time)", PACIFIC, "2024-11-03T09:30:00Z"),
+        ("240701_12-30-00", PACIFIC | {"time_format": "%y%m%d_%H-%M-00"}, "2024-07-01T19:30:00Z"),
+        ("240701_12-00-00", PACIFIC | {"time_format": "%y%m%d_%H-00-00"}, "2024-07-01T19:00:00Z"),
         ("1.7.2024 12:00 MESZ", {"time_zone": "Europe/Berlin"}, "2024-07-01T10:00:00Z"),
         ("3/4/24, 2:00 PM PST", PACIFIC | {"time_format": "%m/%d/%y"}, "2024-03-04T22:00:00Z"),
         ("3/4/24 14h PDT", PACIFIC | {"time_format": "%d/%m/%y %Hh %Z"}, "2024-04-03T21:00:00Z"),
@@ -222,6 +225,7 @@ def test_unknown_zone_is_refused(zone):
         (" PDT", 19),
         (" Pacific Daylight Time", 19),
         (" Uhr", 19),
+        ("-000", 19),
     ],
 )
 def test_zone_that_a_format_spells_out_is_applied(timestamps, warnings_of, zone, hour):
