@@ -75,8 +75,9 @@ def review(backup, text):
             [json.dumps({"name": "Jürgen Müller"}), "Müller, Jürgen", "call JÜRGEN MÜLLER today"],
             ["Jürgen Möller", "Möller, Jürgen", "Hans-Jürgen Müller", "jürgen müllerschön"],
         ),
+        ("Ann Lee", ["Ann Leeson, Ann Lee"], ["Ann Leeson, Ann"]),
     ],
-    ids=["address", "ascii-part", "escaped", "first-name"],
+    ids=["address", "ascii-part", "escaped", "first-name", "adjacent-names"],
 )
 def test_recipe_erases_each_spelling_of_a_person_and_nobody_else(tmp_path, text, messages, others):
     backup = tmp_path / "backup"
