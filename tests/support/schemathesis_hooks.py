@@ -12,6 +12,7 @@ import schemathesis
 
 WAIT_S_MAX = 0.05
 NUMBER = re.compile(r"[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]+)?")
+CURSOR = re.compile(r"([1-9][0-9]{0,14})-[0-9a-f]{8}")
 FRESHNESS = {"min_id", "max_lag_ms", "level"}
 
 
@@ -25,7 +26,7 @@ class Case(Protocol):
 
 @schemathesis.hook
 def before_call(context: schemathesis.HookContext, case: Case, kwargs: dict[str, object]) -> None:
-    """Shorten waits, and write their numbers without an exponent.
+    """Shorten waits, write their numbers without an exponent, and replace cursors by their ids.
 
     Only valid values are replaced, and by valid ones, so invalid requests stay invalid.
     """
@@ -36,6 +37,8 @@ def before_call(context: schemathesis.HookContext, case: Case, kwargs: dict[str,
     query = case.query
     if query is None:
         return
+    if cursor := CURSOR.fullmatch(str(query.get("from"))):  # A generated one names another log.
+        query["from"] = int(cursor[1])
     for name in ("wait", "timeout"):
         text = str(query.get(name))
         if NUMBER.fullmatch(text) and float(text) <= 3600:
