@@ -93,9 +93,6 @@ def test_values_that_only_resemble_times_get_no_warning(warnings_of):
         ("2024-11-03 01:30 PDT", PACIFIC, "2024-11-03T08:30:00Z"),
         ("2024-11-03 01:30 PST", PACIFIC, "2024-11-03T09:30:00Z"),
         ("2024-11-03 01:30 Pacific Standard Time", PACIFIC, "2024-11-03T09:30:00Z"),
-        ("2024-11-03 01:30 PST (Pacific Standard Time)", PACIFIC, "2024-11-03T09:30:00Z"),
-        ("240701_12-30-00", PACIFIC | {"time_format": "%y%m%d_%H-%M-00"}, "2024-07-01T19:30:00Z"),
-        ("240701_12-00-00", PACIFIC | {"time_format": "%y%m%d_%H-00-00"}, "2024-07-01T19:00:00Z"),
         ("1.7.2024 12:00 MESZ", {"time_zone": "Europe/Berlin"}, "2024-07-01T10:00:00Z"),
         ("3/4/24, 2:00 PM PST", PACIFIC | {"time_format": "%m/%d/%y"}, "2024-03-04T22:00:00Z"),
         ("3/4/24 14h PDT", PACIFIC | {"time_format": "%d/%m/%y %Hh %Z"}, "2024-04-03T21:00:00Z"),
@@ -122,6 +119,7 @@ def test_zone_and_format_determine_the_exact_timestamp(timestamps, value, option
         ("2024-07-01 12:00", {"time_zone": "EST"}, "2024-07-01T17:00:00Z", "America/New_York"),
         ("2024-07-01 12:00", {"time_zone": "Etc/GMT+2"}, "2024-07-01T14:00:00Z", "UTC-2"),
         ("2024-07-01 12:00 CET", {"time_zone": "CET"}, "2024-07-01T10:00:00Z", "CEST"),
+        ("2024-11-03 01:30 PST (Pacific Time)", PACIFIC, "2024-11-03T09:30:00Z", "parentheses"),
         ("2024-07-01 12 10", {}, "2024-07-01T02:00:00Z", "offset"),
         ("1/7/68 0:00Z", {"time_format": "%d/%m/%y"}, "2068-07-01T00:00:00Z", "two digits"),
         ("240701 12:10Z", {"time_format": "%y%m%d %H:%S%z"}, "2024-07-01T12:00:10Z", "no %M"),
@@ -220,6 +218,7 @@ def test_unknown_zone_is_refused(zone):
         ("+00:00", 12),
         (".000+0100", 11),
         (" -0300", 15),
+        ("-03", 15),
         (" GMT+2", 10),
         (" Europe/Berlin", 10),
         (" PDT", 19),
@@ -233,6 +232,18 @@ def test_zone_that_a_format_spells_out_is_applied(timestamps, warnings_of, zone,
     options = PACIFIC | {"time_format": f"%Y-%m-%dT%H:%M:%S{zone}"}
     assert timestamps(value, **options) == [f"2024-07-01T{hour}:00:00Z"]
     assert not warnings_of(records(value), time="event.at", **options)
+
+
+@pytest.mark.parametrize("clock", ["%H-%M-00", "%H-00-00", "%I-%M-00 %p", "%H%M-00", "%H-05"])
+def test_digits_that_may_belong_to_the_clock_are_skipped_with_a_warning(
+    timestamps, warnings_of, clock
+):
+    form = f"%Y%m%d_{clock}"
+    value = datetime(2024, 7, 1, 12, tzinfo=UTC).strftime(form)
+    options = PACIFIC | {"time_format": form}
+    assert timestamps(value, **options) == ["2024-07-01T19:00:00Z"]
+    [warning] = warnings_of(records(value), time="event.at", **options)
+    assert "not taken as an offset" in warning
 
 
 @pytest.mark.parametrize(
