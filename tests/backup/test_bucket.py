@@ -5,6 +5,7 @@ from http.server import BaseHTTPRequestHandler
 from queue import SimpleQueue
 from threading import Event, Thread
 from types import SimpleNamespace
+from urllib.parse import parse_qs, urlsplit
 
 import botocore.loaders
 import botocore.session
@@ -58,6 +59,7 @@ def server():
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self, upload=b""):
             server.paths.append(self.path)
+            server.last_headers = self.headers
             server.last_request = self.command, self.headers["Range"], upload
             if (response := server.respond()) is not None:
                 status, body, length = response
@@ -107,8 +109,23 @@ def test_object_is_written_read_and_deleted_under_the_prefix(open_bucket, server
     assert set(server.paths) == {"/logs/orders/marks"}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("fault", FAULTS)
+def test_upload_has_a_checksum_with_which_the_server_can_refuse_corrupt_data(open_bucket, server):
+    server.respond = lambda: whole(b"")
+    open_bucket(server.url).put("marks", b"data")
+    assert server.last_headers["Content-MD5"] == "jXd/OF09/siBXSD3SWAm3A=="
+
+
+@pytest.mark.parametrize(("status", "code"), [(403, "AccessDenied"), (404, "NoSuchBucket")])
+def test_refusal_is_not_taken_for_a_missing_or_archived_object(open_bucket, server, status, code):
+    server.respond = lambda: refusal(status, code.encode())
+    bucket = open_bucket(server.url)
+    for request in (bucket.get, bucket.delete, lambda prefix: list(bucket.sizes(prefix))):
+        with pytest.raises(BucketError, match=code) as raised:
+            request("marks")
+        assert not isinstance(raised.value, ArchivedObjectError)
+
+
+@pytest.mark.parametrize("fault", slow_except(FAULTS, "cut-off"))
 def test_download_outlasts_a_minute_of_failures(open_bucket, server, pauses, fault):
     bucket = open_bucket(server.url)
     server.respond = lambda: whole(b"data")
@@ -157,8 +174,9 @@ def test_larger_upload_outlasts_the_timeout_of_a_small_one(
         upload.result()
 
 
-def test_failed_upload_is_reported_after_its_first_attempt(open_bucket, server):
-    responses = [whole(b""), (503, 0, b""), whole(b"")]
+@pytest.mark.parametrize("fault", ["503", "reset"])
+def test_failed_upload_is_reported_after_its_first_attempt(open_bucket, server, fault):
+    responses = [whole(b""), FAULTS[fault], whole(b"")]
     server.respond = lambda: responses.pop(0)
     bucket, attempts_left = open_bucket(server.url), []
     bucket.on_retry = lambda _: attempts_left.append(len(responses))
@@ -202,6 +220,18 @@ def test_listing_resumes_at_the_page_that_failed(open_bucket, server, pauses):
 
     server.respond = respond
     assert list(open_bucket(server.url).sizes("")) == [("a", 1), ("b", 1)]
+
+
+def test_listing_stays_under_its_prefix_and_continues_after_an_empty_page(open_bucket, server):
+    page = b"<Result><KeyCount>0</KeyCount>%b</Result>"
+    token = b"<NextContinuationToken>next</NextContinuationToken>"
+    server.respond = iter([whole(page % token), whole(page % b"")]).__next__
+
+    assert list(open_bucket(server.url).sizes("tail/", after="tail/7")) == []
+
+    first, second = (parse_qs(urlsplit(path).query) for path in server.paths)
+    assert first["prefix"] == second["prefix"] == ["orders/tail/"]
+    assert first["start-after"] == ["orders/tail/7"]
 
 
 def test_lasting_errors_are_reported_at_once(open_bucket, server, pauses):

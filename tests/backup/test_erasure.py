@@ -104,6 +104,17 @@ def test_leaves_survive_two_erasures_and_a_restore(salt, count):
     assert [trace for trace in traces if trace.encode() in b"".join(segments(disk))] == []
 
 
+def test_second_erasure_in_a_batch_keeps_the_leaf_of_an_entry_that_it_does_not_name():
+    disk, log = new_log()
+    add(log, "first", "second")
+    before = leaves(disk)
+
+    disk, _ = rewrite(disk, ids=[1])
+    disk, _ = rewrite(disk, ids=[2])
+
+    assert leaves(disk) == [*map(erased_leaf, before)]
+
+
 def test_plan_names_the_entries_without_a_salt_and_the_topics_that_exist():
     disk, log = new_log()
     add(log, "a", "b", salt=b"", topics={'é"': (2,)})
@@ -112,6 +123,24 @@ def test_plan_names_the_entries_without_a_salt_and_the_topics_that_exist():
     plan = plan_erasure(segments(disk), 1, [4, 2], ['é"', "é"])
 
     assert (plan.ids, plan.unsalted_ids, plan.topics) == ([2, 3, 4], [2], {'é"'})
+
+
+def test_plan_has_every_entry_of_every_topic_in_ascending_order():
+    disk, log = new_log(segment_bytes_max=1)
+    add(log, *"abcdefghi", topics={"alice": (2, 8), "carol": (3,), "bob": (9,)})
+    add(log, "j", topics={"bob": (10,)})
+
+    assert plan_erasure(segments(disk), 1, [7], ["alice", "bob"]).ids == [2, 7, 8, 9, 10]
+
+
+def test_erasure_drops_only_the_ingestion_keys_of_another_batch_within_a_segment():
+    disk, log = new_log(segment_bytes_max=10**6)
+    add(log, "secret")
+    add(log, "b", "c", keys={2: "payment", 3: "ingest-0123"})
+
+    [payload] = segments(rewrite(disk, ids=[1])[0])
+
+    assert [batch.keys for batch in iter_batch_spans(payload)] == [{}, {2: "payment"}]
 
 
 def test_erasure_drops_the_keys_that_could_reveal_a_message_and_a_restore_drops_none():
@@ -139,6 +168,15 @@ def test_erasure_removes_consumer_errors_from_headers_and_from_superseded_traile
 
     assert log.consumers.all == {"mailer": ConsumerState(2, failed={1: "erased", 2: "timeout"})}
     assert b"secret" not in b"".join(segments(disk))
+
+
+def test_erasing_a_topic_keeps_the_error_of_a_first_entry_without_that_topic():
+    disk, log = new_log()
+    mailer = ConsumerState(1, failed={1: "timeout"})
+    add(log, "a")
+    add(log, "secret", topics={"user": (2,)}, consumers={"mailer": mailer})
+
+    assert rewrite(disk, topics=["user"])[1].consumers.all == {"mailer": mailer}
 
 
 def test_erasing_a_topic_removes_the_errors_of_trimmed_entries_whose_topic_is_unknown():

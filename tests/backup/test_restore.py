@@ -1,5 +1,6 @@
 """A restore copies exactly what it has verified, and says what the result may lack."""
 
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,10 +14,11 @@ from replog.backup.view import find_period
 from replog.cli.backups.backup_restore import require_intact
 from replog.cli.backups.directory_check import verify_directory
 from replog.cli.output import CommandError
-from replog.core.errors import StorageError
+from replog.core.errors import DirectoryLockedError, ReplogError, StorageError
+from replog.node.disk.directory import load_state, lock_directory
 from replog.node.startup.restore_target import open_restore_target
 from replog.storage.files import PosixFilesystem
-from replog.storage.node_state import StoredNodeState
+from replog.storage.node_state import StoredNodeState, store_node_state
 from tests.storage.logs import TIME_MS, append, extend_backup, new_log
 
 
@@ -112,3 +114,65 @@ def test_corrupt_offsets_are_refused(source):
 
 def test_period_includes_the_segments_that_end_in_its_first_millisecond(source):
     assert find_period(source.disk, TIME_MS, RestorePoint()).start <= 1
+
+
+def test_target_stays_locked_during_the_restore(target):
+    with pytest.raises(DirectoryLockedError):
+        lock_directory(PosixFilesystem(), target.directory)
+
+
+def test_backup_is_refused_as_a_target_and_stays_intact(source):
+    with pytest.raises(ReplogError), open_restore_target(source.path) as target:
+        target.begin_copy()
+    assert verify_directory(source.path).head == source.head
+
+
+def test_empty_node_keeps_its_id_and_its_higher_epoch(source, tmp_path):
+    data = tmp_path / "data"
+    data.mkdir()
+    state = StoredNodeState(node_id="a", epoch=9)
+    store_node_state(PosixFilesystem(), str(data / "node.json"), state)
+
+    with open_restore_target(str(data)) as target:
+        restore_backup(source, target, RestorePoint())
+
+    restored = load_state(PosixFilesystem(), str(data))
+    assert (restored.node_id, restored.epoch) == ("a", 9)
+
+
+def test_copy_begins_without_the_indexes_and_marks_of_an_earlier_attempt(target):
+    names = (f"index/{1:020}.index", "marks", "marks.new")
+    paths = [Path(target.directory, name) for name in names]
+    for path in paths:
+        path.parent.mkdir(exist_ok=True)
+        path.touch()
+
+    target.begin_copy()
+
+    assert [path for path in paths if path.exists()] == []
+
+
+def test_copy_does_not_begin_if_an_earlier_attempt_cannot_be_deleted(source, target):
+    Path(target.directory, "segments").symlink_to(source.disk.segments)
+    with pytest.raises(StorageError, match="cannot be emptied"):
+        target.begin_copy()
+
+
+def test_target_stays_unfinished_after_ctrl_c_during_the_verification(tmp_path):
+    with pytest.raises(KeyboardInterrupt), open_restore_target(str(tmp_path)):
+        raise KeyboardInterrupt
+    assert load_state(PosixFilesystem(), str(tmp_path)).is_restoring
+
+
+def test_failed_archive_stays_unfinished_while_it_has_segments(source, tmp_path):
+    archive = tmp_path / "archive"
+
+    def copy_and_fail():
+        shutil.copytree(source.disk.segments, archive / "segments")
+        raise StorageError("the disk has failed")
+
+    with pytest.raises(StorageError), open_restore_target(str(archive), is_archive=True):
+        copy_and_fail()
+
+    with pytest.raises(StorageError, match="did not finish"):
+        verify_directory(str(archive))

@@ -139,6 +139,30 @@ def test_consent_covers_only_the_entries_that_were_erased_then(log, notary):
     assert notary.size == 3
 
 
+def test_second_consent_keeps_the_first(log, notary):
+    def erased(log_id):
+        return FakeLog(log_id).append_erased(log.leaf_hash(1))
+
+    notary.sign(erased("first").append("b", "c"), accept_erased=True)
+    notary.sign(erased("second").append_erased(log.leaf_hash(2)).append("c"), accept_erased=True)
+    notary.sign(erased("restored").append_erased(log.leaf_hash(2)).append("c", "d"))
+    assert notary.size == 4
+
+
+def test_corrupt_consent_accepts_no_erasure(log, notary):
+    notary.directory.write("erased", b"[1")
+    with pytest.raises(TamperingError, match=r"erased entry 1\."):
+        notary.sign(FakeLog("erased").append_erased(log.leaf_hash(1)).append("b", "c"))
+
+
+def test_consent_that_cannot_be_stored_is_neither_reported_nor_used(log, notary):
+    erased = FakeLog("erased").append_erased(log.leaf_hash(1)).append("b", "c", "d")
+    with failing_write(notary, "erased"):
+        notary.sign(erased, accept_erased=True)
+    assert not any("accepted" in warning for warning in notary.warnings)
+    assert notary.size == 3
+
+
 def test_accept_erased_needs_once(notary, monkeypatch):
     monkeypatch.setattr(NotaryService, "run_forever", AsyncMock())
     url = f"http://127.0.0.1:{free_ports(1)[0]}"
