@@ -10,6 +10,7 @@ import pytest
 
 from replog.storage.files import PosixFilesystem
 from replog.storage.search.condition_parser import parse_conditions
+from replog.storage.search.field_conditions import time_in_seconds
 from replog.storage.search.instants import parse_stored_time, time_comparator
 from replog.storage.search.search import SearchFilter, scan
 from tests.storage.logs import append, open_log
@@ -48,11 +49,21 @@ def test_all_spellings_of_an_instant_are_equal_to_the_nanosecond(value):
     [
         "", "yesterday", "2026-02-30", "2026-13", "2026-0201", "2026-02-01-report", "01/02/2026",
         "2026-02-01T25:00", "0", "2026", "20260201", "99999999", "10000000000", "-1769904000",
-        "1e19", "0e9", "1e99999999999999999999",
+        "1e19", "0e9", "1e99999999999999999999", "2026-02-01 25:00 PM",
     ],
 )  # fmt: skip
 def test_value_that_is_no_time_lies_in_no_time_range(value):
     assert not any(holds(value, f"{sign}2026-02-01") for sign in COMPARISONS)
+    assert time_in_seconds(value) is None
+
+
+@pytest.mark.parametrize("decimals", [0, 3, 6, 9])
+@pytest.mark.parametrize("seconds", [10**8, 10**10 - 1], ids=["1973", "2286"])
+def test_range_and_its_index_read_a_unix_time_as_the_same_second(seconds, decimals):
+    value = f"{seconds}{'9' * decimals}"
+    assert time_in_seconds(value) == seconds
+    assert holds(value, f">={datetime.fromtimestamp(seconds, UTC)}")
+    assert holds(value, f"<{datetime.fromtimestamp(seconds + 1, UTC)}")
 
 
 @pytest.mark.parametrize(("value", "expected"), STORED_TIMES.items())

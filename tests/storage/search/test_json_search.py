@@ -135,6 +135,7 @@ def test_scan_agrees_with_a_brute_force_filter(log, monkeypatch, seed):
         ("n>=100 n<=100", '100 100.0 1e2 "100" "0100" [99,101]', '100.00000000000000001 "100kg"'),
         ("n>9007199254740992", "9007199254740993 1e99999999999999999999", "9007199254740992.0"),
         ("n>0", "1e-99999999999999999999", '-0 0e99999999999999999999 "NaN" "1_0" "٣" true null'),
+        ("n<1", '1e-99999999999999999999 -1e+2 0,"n":2', "1e+99999999999999999999"),
         ("n<2026-02-01", '"2026-01-31T23:59Z"', '"" "2026-02-01" "2026-02-01T00:00Z" {} []'),
         ("n>=2026-02 n<2026-03", '"2026-02" "2026-02-28" 1770000000', '"2026-03" "2026-01-31"'),
         ("n<2026-02-01", '"2026-02-01T00:30\\u002B01:00" ["x",1e9]', '"2026-01-31T23:30-01:00"'),
@@ -160,15 +161,31 @@ def test_operator_matches_the_values_that_the_manual_says(log, conditions, match
     ] == matching.split()
 
 
+@pytest.mark.parametrize(
+    ("wanted", "message"),
+    [
+        (where("a=ü/"), r'{"a":"ü\/"}'),
+        (where("a=ü/"), r'{"a":"\u00fc/"}'),
+        (SearchFilter(contains="𐐨", ignores_case=True), json.dumps(["𐐀"])),
+        (SearchFilter(contains="ile", ignores_case=True), r'["\ufb01le"]'),  # The ligature fi.
+        *((SearchFilter(contains=control), json.dumps([control])) for control in "\b\f\r\t"),
+    ],
+)
+def test_match_is_found_if_it_has_the_only_escape_in_the_log(log, wanted, message):
+    append(log, message)
+    assert found_ids(log, wanted) == [1]
+
+
 def test_only_an_object_or_array_is_decoded(log):
     append(log, '"\\u00fc"', "\\u00fc", '{"a":"\\u00fc","b":NaN}', '{"a":"\\u00fc","b":"\\ud83d"}')
     assert found_ids(log, SearchFilter(contains="ü")) == [4]
     assert found_ids(log, SearchFilter(where=(FieldCondition("a", "ü"),))) == [4]
 
 
-@pytest.mark.slow
-def test_deep_nesting_does_not_hide_a_message(log):
-    deep = '[0,{"b":' * 10_000 + '["]\\"[","\\u00fc"]' + "},[]]" * 10_000
+@pytest.mark.parametrize("depth", slow_except([600, 10_000], 600))
+def test_deep_nesting_does_not_hide_a_message(log, depth):
+    """The smaller depth exceeds the recursion limit of Python 3.11. Newer versions need more."""
+    deep = '[0,{"b":' * depth + '["]\\"[","\\u00fc"]' + "},[]]" * depth
     valid = f' {{"x":{deep},"a":{{"id":42}}}}\n'
     invalid = [valid[:-2], valid + "]", valid + "[]", valid + '"', valid.replace("[]]", "[}]")]
     invalid += [valid.replace("[]]", "[NaN]]"), valid.replace("[]]", "-[]]")]

@@ -335,6 +335,12 @@ def test_value_never_becomes_an_operator(operator, value):
     assert parse_read(request.next_link_query[1:].encode()).search == request.search
 
 
+@pytest.mark.parametrize("text", ["a^=GET ", "a^==b", "a= ", "a==", 'a="', 'a="b" c'])
+def test_space_sign_or_quote_that_belongs_to_a_value_is_not_removed(text):
+    [condition] = parse_read(_where(text).encode()).search.where
+    assert condition.values == (text.partition("=")[2],)
+
+
 @pytest.mark.parametrize(
     ("texts", "advice"),
     [
@@ -347,6 +353,7 @@ def test_value_never_becomes_an_operator(operator, value):
         (">=1", "status>=400"),
         ("a", "error^="),
         *((text, "once for each") for text in ("a>=1 AND a<5", "a>1 and b=2", "a<1||b=2")),
+        *((text, "once for each") for text in ("a>=1&&a<5", "a>=<5")),
         ("a|=1,a|=1,a|=2", "each value once"),
     ],
 )
