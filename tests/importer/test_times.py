@@ -97,6 +97,7 @@ def test_values_that_only_resemble_times_get_no_warning(warnings_of):
         ("3/4/24, 2:00 PM PST", PACIFIC | {"time_format": "%m/%d/%y"}, "2024-03-04T22:00:00Z"),
         ("3/4/24 14h PDT", PACIFIC | {"time_format": "%d/%m/%y %Hh %Z"}, "2024-04-03T21:00:00Z"),
         ("3/4/24 14h UTC", PACIFIC | {"time_format": "%d/%m/%y %Hh"}, "2024-04-03T14:00:00Z"),
+        ("20240324T140000-05", {"time_format": "%Y%m%dT%H%M%S-05"}, "2024-03-24T19:00:00Z"),
         ("2024032414+0100", {"time_format": "%Y%m%d%H%z"}, "2024-03-24T13:00:00Z"),
     ],
 )
