@@ -55,8 +55,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--appends", type=int, default=1000, help="the appends of each round")
     parser.add_argument("--rounds", type=int, default=5, help="how often each client is measured")
     options = parser.parse_args(arguments)
-    if options.appends < 1 or options.rounds < 1:
-        parser.error("--appends and --rounds must be at least 1")
+    if options.appends < max(TASK_COUNTS):
+        parser.error(f"--appends must be at least {max(TASK_COUNTS)}, so that every task has work")
+    if options.rounds < 1:
+        parser.error("--rounds must be at least 1")
     samples_s: dict[str, list[float]] = defaultdict(list)
     with (
         TemporaryDirectory(prefix="replog-client-cpu-") as directory,
