@@ -180,6 +180,15 @@ def prometheus(
         yield prometheus
 
 
+@pytest.fixture(autouse=True)
+def _nodes_are_live(nodes: MonitoredNodes) -> None:
+    """The cases share the nodes, and an earlier case may have left one starting or stopped."""
+    for name, node in nodes.cluster.node.items():
+        if not node.is_running:
+            node.start()
+        wait_live(nodes.cluster, name)
+
+
 # --- faults, each undone after its `yield` --------------------------------------------------------
 
 Fault = Callable[[MonitoredNodes], Iterator[tuple[str, str | None]]]
@@ -194,9 +203,10 @@ def a_node_is_down(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:
 
 
 def a_secondary_is_stuck(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:
-    wait_live(nodes.cluster, S1)
     nodes.cluster.stop(S1)
     nodes.cluster.start(S1, delay_s=3600)
+    # The alert also fires while the node is starting, when it cannot yet handle SIGTERM.
+    wait_live(nodes.cluster, S1)
     yield "ReplogCopyStuck", nodes.cluster.url(S1)
     nodes.cluster.stop(S1)
     nodes.cluster.start(S1)
