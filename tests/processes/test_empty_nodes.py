@@ -50,3 +50,27 @@ def test_empty_fixed_master_refuses_reads_while_a_secondary_has_the_log(tmp_path
         cluster.start(MASTER)
         wait_live(cluster, MASTER)
         assert cluster.request(MASTER, "GET", "/logs").status_code == 503
+
+
+def test_secondary_without_a_commit_index_keeps_its_entries_and_waits_for_a_master(tmp_path):
+    with ProcessCluster(tmp_path, secondaries=1) as cluster:
+        cluster.start_all()
+        marks = cluster.node[S1].data / "marks"
+        marks_without_commit = marks.read_bytes()
+        scenarios.append(cluster, "paid", w="all")
+        for node in cluster.nodes:
+            cluster.kill(node)
+        marks.write_bytes(marks_without_commit)
+        cluster.start(S1)
+        wait_live(cluster, S1)
+
+        health = cluster.request(S1, "GET", "/health").json()
+        assert (health["last_id"], health["committed_id"]) == (1, 0)
+        for path in ("/readyz", "/logs"):
+            assert cluster.request(S1, "GET", path).status_code == 503, path
+
+        cluster.start(MASTER)
+        cluster.wait_ready(MASTER)
+        scenarios.wait_equal(cluster)
+        cluster.wait_ready(S1)
+        assert scenarios.messages(cluster, S1) == ["paid"]
