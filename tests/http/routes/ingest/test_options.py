@@ -143,6 +143,12 @@ def test_retry_has_the_same_topic_id_and_body_whatever_its_other_headers(master)
     assert len({*original, *others}) == 14
 
 
+@pytest.mark.parametrize("query", ["dedupe=X-Id", "dedupe=body", ""])
+def test_other_body_with_the_same_id_and_length_is_not_taken_for_a_retry(master, query):
+    target, headers = f"t?{query}", {"X-Id": "1", "webhook-id": "1"}
+    assert keys(master, target, headers, b'{"a":1}') != keys(master, target, headers, b'{"a":2}')
+
+
 @pytest.mark.parametrize("headers", [{}, {"X-Id": ""}], ids=["missing", "empty"])
 def test_request_without_its_id_is_never_taken_for_a_retry(master, headers, caplog):
     with patch.object(master.app.log_routes.ingest, "_option_warnings", OptionWarnings()):
