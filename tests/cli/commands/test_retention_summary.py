@@ -56,7 +56,19 @@ def test_command_states_the_masters_retention_even_if_it_asks_a_secondary(logs, 
     line = "retention: entries older than 1 day are deleted"
     for log in (master, secondary):
         result = invoke(command, "--url", log.url)
-        assert line in result.stderr.splitlines()
-        assert "retention" not in result.stdout
+        assert line in result.output.splitlines()
+        # The stdout of `status` has only tables.
+        assert ("retention" in result.stdout) is (command == "doctor")
     report = json.loads(invoke(command, "--json", "--url", master.url).stdout)
     assert report.get("retention") == (line if command == "doctor" else None)
+
+
+def test_doctor_prints_nothing_on_stderr_for_a_healthy_cluster(logs):
+    """cron sends mail if `replog doctor >/dev/null` prints anything."""
+    master, _ = logs
+    master.role = "master"
+    master.health = {"settings": NO_LIMITS, "secondaries": []}
+    result = invoke("doctor", "--url", master.url)
+    assert (result.exit_code, result.stderr) == (0, "")
+    assert "retention" in result.stdout
+    assert "retention" not in invoke("doctor", "-o", "raw", "--url", master.url).stdout
