@@ -65,7 +65,7 @@ REQUESTS = {
 def test_refusal_is_reported_once_with_its_topic(master, refused, caplog, request_parts, status):
     assert master.request(*request_parts).status == status
     [text] = listed(refused)
-    assert f"refused 1 append with {status} " in text
+    assert f"refused 1 append attempt with {status} " in text
     assert 'topic "pay"' in text
     assert logged_warnings(caplog) == [("pay", status)]
 
@@ -84,8 +84,34 @@ def test_full_disk_is_reported(master, refused, target, status, size):
     master.node.refusal = Refused(RefusalReason.DISK_FULL, "The disk is full.")
     assert master.append(b'{"message":"x"}'.ljust(size), target).status == status
     [text] = listed(refused)
-    assert f"1 append with {status} disk-full" in text
+    assert f"1 append attempt with {status} disk-full" in text
     assert 'topic "pay"' in text
+
+
+def warning_after(problem, detail):
+    refused = RefusedAppends()
+    source = AppendSource("pay", None, is_ingested=True)
+    refused.record(source, problem_response(http_error(problem, detail).problem))
+    [warning] = refused.warnings()
+    return warning
+
+
+@pytest.mark.parametrize("problem", ["disk-full", "not-ready", "overloaded", "rate-limited"])
+def test_state_that_may_have_ended_is_described_only_in_the_nodes_log(problem, caplog):
+    warning = warning_after(problem, "The node is in trouble.")
+    assert problem in warning.text
+    assert "in trouble" not in repr(warning)
+    assert warning.advice.startswith("if this continues")
+    assert "Unless the sender has retried" in warning.advice
+    assert "in trouble" in caplog.text
+
+
+@pytest.mark.parametrize("problem", ["outcome-unknown", "no-answer", "internal-error"])
+def test_append_that_may_be_stored_is_not_listed_as_refused(problem):
+    warning = warning_after(problem, "Send it again.")
+    assert "refused" not in warning.text
+    assert "may have been stored" in warning.advice
+    assert "again" not in repr(warning)
 
 
 def test_stored_appends_and_lost_races_are_not_reported(master, refused, caplog):
@@ -108,13 +134,13 @@ def test_retry_loop_gives_one_finding_and_one_warning_per_interval(caplog):
     for topic in ["loop"] * 100 + ["other"]:
         refused.record(AppendSource(topic, "shipper"), TOO_LARGE)
     assert logged_warnings(caplog) == [("loop", 413), ("other", 413)]
-    assert ["100 appends" in text for text in listed(refused)] == [False, True]
+    assert ["100 append attempts" in text for text in listed(refused)] == [False, True]
 
     clock.return_value = WARNING_INTERVAL_S
     refused.record(AppendSource("loop", "shipper"), TOO_LARGE)
     assert len(logged_warnings(caplog)) == 3
     clock.return_value = REPORT_FOR_S
-    assert ["101 appends" in text for text in listed(refused)] == [True]
+    assert ["101 append attempts" in text for text in listed(refused)] == [True]
 
 
 def test_sender_with_many_topics_displaces_only_its_own_refusals_of_that_kind():

@@ -43,7 +43,9 @@ _ROUTINE_PROBLEMS: Final = NOT_MASTER_PROBLEMS | {
 }
 """What the clients of `POST /logs` expect and handle: a lost race, an election or a restart."""
 
-_ADVICE_BY_STATUS: Final = {
+_UNKNOWN_OUTCOMES: Final = frozenset({"outcome-unknown", "no-answer", "internal-error"})
+
+_REMEDY_BY_STATUS: Final = {
     401: "give the sender a valid token, as `Authorization: Bearer TOKEN`",
     403: "correct the sender's topic, or give it a token that may append there",
     413: "make the sender's batches or records smaller",
@@ -140,16 +142,7 @@ class RefusedAppends:
         self._expire()
         for group, refusals in reversed(self._groups.items()):
             if refusals.count:
-                appends = "1 append" if refusals.count == 1 else f"{refusals.count} appends"
-                yield SetupWarning(
-                    WarningKind.REFUSED_APPEND,
-                    f"this node has refused {appends} with {group.status} {group.reason}, most "
-                    f"recently at {refusals.last_time}",
-                    f"{_advice_for(group.status)}. Send again what the sender has dropped. The "
-                    "node's log has the details",
-                    admin_detail=f" ({_describe_source(group)}): {refusals.detail}",
-                    cause=f"{group.reason} {group.sender_state}",
-                )
+                yield _warning_about(group, refusals)
 
     def _count(self, group: RefusalGroup, detail: str) -> _Refusals:
         self._expire()
@@ -176,10 +169,36 @@ class RefusedAppends:
         ]
 
 
-def _advice_for(status: int) -> str:
+def _warning_about(group: RefusalGroup, refusals: _Refusals) -> SetupWarning:
+    """Describe past errors. The node does not know whether a retry has succeeded since then."""
+    attempts = "1 append attempt" if refusals.count == 1 else f"{refusals.count} append attempts"
+    if group.reason in _UNKNOWN_OUTCOMES:
+        verb = "answered"
+        advice = "these entries may have been stored, so look for them in the log"
+    else:
+        verb = "refused"
+        advice = (
+            f"if this continues, {_remedy_for(group.status)}. Unless the sender has retried "
+            "successfully, check whether the log lacks its entries"
+        )
+    detail = f" ({_describe_source(group)})"
+    # The other responses describe a state that may have ended, such as a full disk.
+    if group.status < 500 and group.status != 429:
+        detail += f". The response was: {refusals.detail}"
+    return SetupWarning(
+        WarningKind.REFUSED_APPEND,
+        f"this node has {verb} {attempts} with {group.status} {group.reason}, most recently at "
+        f"{refusals.last_time}",
+        f"{advice}. The node's log has the details",
+        admin_detail=detail,
+        cause=f"{group.reason} {group.sender_state}",
+    )
+
+
+def _remedy_for(status: int) -> str:
     if status >= 500:
-        return "fix this cause if it persists, and let the sender retry after a 503"
-    return _ADVICE_BY_STATUS.get(status, "correct the sender's URL, headers or format")
+        return "fix its cause"
+    return _REMEDY_BY_STATUS.get(status, "correct the sender's URL, headers or format")
 
 
 def _describe_source(group: RefusalGroup, address: str | None = None) -> str:
