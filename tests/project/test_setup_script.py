@@ -96,7 +96,7 @@ def test_dependency_audit_findings_are_only_warnings(tmp_path, status, audit_out
     assert done.stdout.startswith(expected)
 
 
-BOUNDED = re.compile(r"[a-z0-9-]+>=[0-9.]+")
+BOUNDED = re.compile(r'[a-z0-9-]+>=[0-9.]+(; sys_platform [=!]= "win32")?')
 
 
 @pytest.mark.parametrize("name", ["client.in", "cli.in", "server.in", "nats.in"])
