@@ -414,6 +414,65 @@ def test_after_follows_repeated_failovers_to_the_same_state(world):
         assert database.ids == list(range(1, last_id + 1))
 
 
+def test_after_follows_failovers_to_different_states_during_one_entry(world):
+    database, kept_by_failovers = LaggingDatabase(), [3, 2, 1]
+
+    def handle(entry):
+        if entry.id == 5 and kept_by_failovers:
+            database.fail_over(kept=kept_by_failovers.pop(0))
+        database.connect().append(entry.id)
+
+    fill(world, 5)
+    world.run_process(handle, after=lambda: max(database.ids, default=None))
+    world.run_until(lambda: 5 in database.ids)
+    assert database.ids == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("outage", [1, 5, 8])
+@pytest.mark.parametrize("discards_before_reading", [False, True])
+def test_handler_that_writes_in_batches_loses_nothing_in_an_outage(
+    world, monkeypatch, caplog, outage, discards_before_reading
+):
+    monkeypatch.setattr(logging.getLogger("replog.consume"), "disabled", False)
+    database, batch = LaggingDatabase(), []
+
+    def after():
+        if discards_before_reading:
+            batch.clear()
+        checkpoint = max(database.connect(), default=None)
+        batch.clear()
+        return checkpoint
+
+    def handle(entry):
+        if len(batch) < 4:
+            batch.append(entry.id)
+        else:
+            database.connect().extend([*batch, entry.id])
+            batch.clear()
+
+    fill(world, 4)
+    world.run_process(handle, after=after)
+    world.run_until(lambda: len(batch) == 4)
+    database.outage = outage
+    fill(world, 11)
+    world.run_until(lambda: len(database.ids) >= 10 and world.handled_id == 15, within_s=90.0)
+    assert database.ids == list(range(1, 16))
+    if outage == 1:
+        assert "writes in batches applies these entries twice" in caplog.text
+
+
+def test_handler_keeps_its_speed_if_after_never_recovers(world):
+    database = LaggingDatabase()
+    handler = Handler(world, fails=lambda _: len(handler.calls) == 1)
+    fill(world, 10)
+    world.run_process(handler, after=lambda: max(database.connect(), default=None))
+    world.run_until(lambda: handler.calls)
+    database.outage = 1000
+    world.run(20.0)
+    assert database.outage < 1000
+    assert handler.ids == [1, *range(1, 11)]
+
+
 def test_failing_entry_stops_the_replays_if_they_store_no_checkpoint(world):
     fill(world, 2)
     handler = Handler(world, fails=lambda entry: entry.id == 2)
