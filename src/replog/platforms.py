@@ -20,7 +20,10 @@ import sys
 import threading
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import NoReturn
+from typing import TYPE_CHECKING, NoReturn
+
+if TYPE_CHECKING:
+    from typing_extensions import Buffer
 
 if sys.platform == "win32":
     import msvcrt
@@ -198,7 +201,7 @@ def configure_standard_streams() -> None:
 class _WindowsPipe(io.FileIO):
     """Raises `BrokenPipeError` if the reader has gone, which Windows reports as EINVAL."""
 
-    def write(self, data: bytes, /) -> int:  # type: ignore[override]  # Buffer needs Python 3.12
+    def write(self, data: Buffer, /) -> int:
         try:
             return super().write(data)
         except OSError as error:
