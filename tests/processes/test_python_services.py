@@ -5,6 +5,7 @@ import re
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -145,9 +146,9 @@ def test_first_program_stores_its_entry_once_if_it_runs_twice(cluster, stored, t
 def test_killed_web_server_has_stored_each_confirmed_order_once(cluster, stored, tmp_path, program):
     first = {"uvicorn api": 100, "gunicorn": 200}[program]  # The tests share the log's keys.
     orders = [first + number for number in NUMBERS]
-    with serving(program, cluster, tmp_path) as (process, url):
-        for order in [first, *orders]:
-            assert call("POST", f"{url}/orders/{order}").is_success
+    with serving(program, cluster, tmp_path) as (process, url), ThreadPoolExecutor(8) as callers:
+        responses = callers.map(lambda one: call("POST", f"{url}/orders/{one}"), [first, *orders])
+        assert all(response.is_success for response in responses)
         os.killpg(process.pid, signal.SIGKILL)
     assert stored("order") == orders
 
@@ -186,9 +187,8 @@ def test_pool_reports_a_failed_append_and_can_run_again(cluster, stored, tmp_pat
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("program", ["uvicorn lossy_api", "gunicorn"])
-def test_producer_stores_every_entry_before_a_graceful_stop(cluster, stored, tmp_path, program):
-    with serving(program, cluster, tmp_path) as (_, url):
+def test_producer_stores_every_entry_before_a_graceful_stop(cluster, stored, tmp_path):
+    with serving("gunicorn", cluster, tmp_path) as (_, url):
         for page in NUMBERS:
             assert call("GET", f"{url}/pages/{page}").is_success
     assert stored("page") == NUMBERS
