@@ -7,6 +7,7 @@
 - `protocols`: the client side of each system's wire protocol, without I/O
 - `load`: the load generator for single appends, which is the same for every system
 - `slow_disk`: delays each fsync with strace, and checks that appends wait for it
+- `libraries`: single appends through the Python clients and asyncpg
 - `bulk`: measures bulk appends, replays and disk use
 - `bulk_clients`: bulk appends and replays through each system's Python client
 - `report`: the tables, and how they are written into the README and the manual

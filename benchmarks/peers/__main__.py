@@ -27,6 +27,7 @@ from benchmarks.peers import ROOT, BenchmarkError, programs, report, slow_disk
 from benchmarks.peers.bulk import BulkSample, fill, measure_bulk
 from benchmarks.peers.bulk_clients import METHODS
 from benchmarks.peers.clusters import CATCH_UP_S, PEERS, REPLOG, Cluster, Replog
+from benchmarks.peers.libraries import LIBRARIES, measure_library
 from benchmarks.peers.load import Sample, measure
 from benchmarks.peers.programs import Program
 from replog.cli.run.process import stop_signals
@@ -88,13 +89,24 @@ def _compare_slow_disk(peers: dict[str, Program], options: argparse.Namespace) -
     return report.slow_disk_report(result, costs, options.seconds, conditions)
 
 
+def _compare_libraries(peers: dict[str, Program], options: argparse.Namespace) -> report.Report:
+    peers = {name: program for name, program in peers.items() if PEERS[name] in LIBRARIES}
+    samples, conditions = _with_clusters(_systems(peers), options, _measure_library_rounds)
+    return report.library_report(samples, options.seconds, conditions)
+
+
 def _compare_bulk(peers: dict[str, Program], options: argparse.Namespace) -> report.Report:
     peers = {name: program for name, program in peers.items() if PEERS[name].bulk_methods}
     results, conditions = _with_clusters(_systems(peers), options, _measure_bulk_rounds)
     return report.bulk_report(results, options.entries, conditions)
 
 
-PARTS = {"single": _compare_single, "slow-disk": _compare_slow_disk, "bulk": _compare_bulk}
+PARTS = {
+    "single": _compare_single,
+    "slow-disk": _compare_slow_disk,
+    "libraries": _compare_libraries,
+    "bulk": _compare_bulk,
+}
 
 
 def _systems(peers: dict[str, Program]) -> list[System]:
@@ -176,6 +188,23 @@ def _take_turns(
     return samples
 
 
+def _measure_library_rounds(
+    clusters: list[Cluster], options: argparse.Namespace
+) -> report.LibrarySamples:
+    turns = [(cluster, library) for cluster in clusters for library in LIBRARIES[type(cluster)]]
+    samples: report.LibrarySamples = {tasks: {} for tasks in options.clients}
+    for number in _rounds(options.rounds):
+        for tasks, by_library in samples.items():
+            for cluster, library in reversed(turns) if number % 2 else turns:
+                if library.is_blocking and tasks > 1:
+                    continue
+                time.sleep(CATCH_UP_S)
+                with _errors_of(cluster):
+                    sample = measure_library(cluster, library, tasks=tasks, seconds=options.seconds)
+                by_library.setdefault(f"{cluster.label}, {library.title}", []).append(sample)
+    return samples
+
+
 def _measure_bulk_rounds(
     clusters: list[Cluster], options: argparse.Namespace
 ) -> list[report.BulkResult]:
@@ -245,6 +274,8 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
             parser.error("--write needs postgres, which is the closest peer in bulk work")
     elif options.write and (set(options.peers) != set(PEERS) or options.clients != CLIENTS):
         parser.error("--write publishes the whole comparison, so omit --peers and --clients")
+    if options.only == "libraries":
+        options.peers = [name for name in options.peers if PEERS[name] in LIBRARIES]
     return options
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -11,6 +11,7 @@ from benchmarks.machine import Machine
 from benchmarks.peers import BenchmarkError
 from benchmarks.peers.bulk import BulkSample
 from benchmarks.peers.bulk_clients import METHODS, Work
+from benchmarks.peers.libraries import LibrarySample
 from benchmarks.peers.load import Sample
 from benchmarks.peers.slow_disk import DELAY_MS
 from benchmarks.report import markdown_table, summarize, two_digits
@@ -52,13 +53,16 @@ class Report:
         return f"<!-- begin: {source} -->", f"<!-- end: {source} -->"
 
 
-def rate_ratio(ours: Sequence[Sample | BulkSample], theirs: Sequence[Sample | BulkSample]) -> str:
+Rounds = Sequence[Sample | LibrarySample | BulkSample]
+
+
+def rate_ratio(ours: Rounds, theirs: Rounds) -> str:
     """Divide our rate by theirs, round by round, so that drift in speed cancels out."""
     ratio = summarize([a.per_second / b.per_second for a, b in zip(ours, theirs, strict=True)])
     return f"{two_digits(ratio.median)} ({two_digits(ratio.low)}-{two_digits(ratio.high)})"
 
 
-def _rate(rounds: Sequence[Sample | BulkSample]) -> str:
+def _rate(rounds: Rounds) -> str:
     return two_digits(median(sample.per_second for sample in rounds))
 
 
@@ -77,7 +81,7 @@ def single_report(samples: SingleSamples, seconds: float, conditions: Conditions
     )
 
 
-def _single_ratios(samples: dict[str, list[Sample]]) -> dict[str, str]:
+def _single_ratios(samples: Mapping[str, Rounds]) -> dict[str, str]:
     (_, ours), *peers = samples.items()
     return {peer: rate_ratio(ours, theirs) for peer, theirs in peers}
 
@@ -107,6 +111,31 @@ def _single_summary(samples_by_clients: SingleSamples) -> str:
             rates.setdefault(system, []).append(_rate(rounds))
     header = ["Appends per second", *(_count(clients, "client") for clients in samples_by_clients)]
     return markdown_table(header, ([system, *row] for system, row in rates.items()))
+
+
+# --- single appends through client libraries ----------------------------------------------------
+
+LibrarySamples = dict[int, dict[str, list[LibrarySample]]]
+"""One sample per round, by number of tasks and then by library. Combined appends come first."""
+
+
+def library_report(samples: LibrarySamples, seconds: float, conditions: Conditions) -> Report:
+    rows = []
+    for tasks, by_library in samples.items():
+        ratios = _single_ratios(by_library)
+        for library, rounds in by_library.items():
+            rows.append([
+                library,
+                str(tasks),
+                _rate(rounds),
+                two_digits(median(sample.p50_ms for sample in rounds)),
+                two_digits(median(sample.client_cpu_us for sample in rounds)),
+                ratios.get(library, ""),
+            ])  # fmt: skip
+    header = ["Client", "Tasks", "Appends/s", "p50, ms", "Client CPU per append, µs"]
+    table = markdown_table([*header, "`combine_appends` ÷ this rate (range)"], rows)
+    introduction = _describe(conditions, f"of {seconds:g} s")
+    return Report("libraries", None, _paragraphs(introduction, *_warnings(conditions), table))
 
 
 # --- single appends on a slow disk ----------------------------------------------------------------

@@ -7,6 +7,7 @@ import pytest
 from benchmarks.machine import Machine
 from benchmarks.peers import ROOT, BenchmarkError
 from benchmarks.peers.bulk import BulkSample
+from benchmarks.peers.libraries import LibrarySample
 from benchmarks.peers.load import Sample
 from benchmarks.peers.report import (
     METHODS_PAGE,
@@ -17,6 +18,7 @@ from benchmarks.peers.report import (
     SlowDiskResult,
     TracingCost,
     bulk_report,
+    library_report,
     single_report,
     slow_disk_report,
     write,
@@ -46,6 +48,11 @@ def single(conditions=IDLE):
         32: {"replog": rounds(900, 600, 30), "A": rounds(300, 100, 15), "B": rounds(900, 600, 30)},
     }
     return single_report(samples, 1.0, conditions)
+
+
+def libraries():
+    samples = {"combined": [LibrarySample(900, 15, 250)], "A": [LibrarySample(300, 60, 2000)]}
+    return library_report({32: samples}, 1.0, IDLE)
 
 
 def bulk(conditions=IDLE):
@@ -108,7 +115,9 @@ def documents(tmp_path):
     return tmp_path
 
 
-@pytest.mark.parametrize("report", [single(), slow_disk(), bulk()], ids=lambda report: report.part)
+@pytest.mark.parametrize(
+    "report", [single(), slow_disk(), libraries(), bulk()], ids=lambda report: report.part
+)
 def test_write_replaces_only_its_generated_part_of_the_real_documents(documents, report):
     write(report, documents)
     begin, end = report.markers
