@@ -10,6 +10,7 @@ from replog import NodeStatus
 from replog.cli.output import CommandError
 from replog.cli.proofs.export_selection import ExportSelection
 from replog.cli.reading.filters import to_field_conditions
+from replog.notary.checkpoints import Signature
 from replog.notary.errors import NotaryFileError, NotSignedError, TamperingError
 from replog.notary.export import Leaf, write_export
 from replog.notary.proofs import open_notary
@@ -85,6 +86,19 @@ def test_export_shows_where_the_log_ends_now(notary, tmp_path):
     export(notary, LOG)
     verdict = check_export(str(tmp_path / "export"), notary.open_store().verifier.key)
     assert "the log ended with entry 5" in verdict
+
+
+def test_wait_for_a_signature_includes_the_cosignature_of_a_working_witness(notary, monkeypatch):
+    def cosign():
+        store = notary.open_store()
+        store.add_cosignatures(store.newest, [Signature("witness", bytes(4), bytes(72))])
+
+    cosign()
+    steps = [lambda: notary.sign(FakeLog(first_id=2).append(*"bcde")), cosign]
+    clock = Mock(monotonic=lambda: 0, sleep=lambda _: steps.pop(0)())
+    monkeypatch.setattr("replog.notary.proofs.time", clock)
+    checkpoint = open_notary(str(notary.path)).wait_for_signature(5).newest
+    assert (checkpoint.size, checkpoint.is_cosigned) == (5, True)
 
 
 def select(ids, *, served=None, signed_id=4, is_current=True, damage=(), tail=b"", where=()):
