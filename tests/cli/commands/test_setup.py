@@ -66,6 +66,18 @@ def test_init_refuses_a_repeated_or_invalid_name(tmp_path, monkeypatch, name):
     assert files() == {}
 
 
+@pytest.mark.parametrize("names", [[], NAMES[:2], NAMES[:1] * 2])
+def test_init_refuses_no_name_and_two_names(tmp_path, monkeypatch, names):
+    monkeypatch.chdir(tmp_path)
+    assert (invoke("init", *names).exit_code, files()) == (ExitCode.USAGE, {})
+
+
+def test_join_accepts_a_disk_whose_old_log_was_moved_away(secret):
+    for name in ("lost+found", ".old-clone/segments"):
+        Path("node/data", name).mkdir(parents=True)
+    assert join(NAMES[0], secret).exit_code == 0
+
+
 def test_init_does_not_replace_a_secret(secret):
     before = files()
     assert invoke("init", *NAMES).exit_code == ExitCode.ENVIRONMENT

@@ -1,0 +1,69 @@
+"""`replog init` and `replog join` set up one node, which can grow to three."""
+
+import json
+import shutil
+import signal
+import socket
+from contextlib import ExitStack
+from pathlib import Path
+
+from replog.cli.output import ExitCode
+from replog.cli.provisioning import running_cluster
+from replog.testing import free_ports
+from tests.cli.runner import invoke
+from tests.support.cluster import replog
+from tests.support.joined_cluster import JoinedNode
+from tests.support.waiting import DEADLINE_S
+
+
+def join(node, *options):
+    secret = Path("cluster.secret").read_text()
+    return invoke("join", node.url, "--dir", node.directory, *options, stdin=secret)
+
+
+def run(*arguments, settings=None):
+    done = replog(*arguments, settings=settings)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_single_node_grows_and_its_secret_then_starts_no_second_log(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    a, b, c = (JoinedNode(str(port), tmp_path, port) for port in free_ports(3))
+    assert invoke("init", a.url).stderr.count("no failover") == 1
+    monkeypatch.setattr(running_cluster, "LISTEN_S", 0.01)
+    with ExitStack() as cleanup:
+        for node, options in ((a, []), (b, ["--new"]), (c, ["--new"])):
+            assert join(node, *options).exit_code == 0
+            node.start()
+            cleanup.callback(node.end, signal.SIGKILL)
+        lines = run("tokens", "create", "me", "admin", "--config", a.config).splitlines()
+        admin = dict(line.split("=", 1) for line in lines)
+        assert run("append", "alone", settings=admin) == "1\n"
+        assert json.loads(run("doctor", "--json", settings=admin))["findings"] == []
+        assert "WARNING" not in a.log_path.read_text()
+        assert join(a).exit_code == 0, "the command can be repeated while the node runs"
+
+        a.end(signal.SIGTERM)
+        a.start("--failover", "on", "--secondary", b.url, "--secondary", c.url)
+        admin["REPLOG_URL"] = f"{a.url},{b.url},{c.url}"
+        run("status", "--wait", settings=admin)
+        a.end(signal.SIGKILL)
+        assert run("append", "without the first node", settings=admin) == "2\n"
+
+        b.end(signal.SIGKILL)  # One survivor is enough, although it cannot be the master.
+        shutil.rmtree(a.directory)
+        monkeypatch.setattr(running_cluster, "LISTEN_S", DEADLINE_S)
+        refused = join(a)
+        assert (refused.exit_code, a.directory.exists()) == (ExitCode.ENVIRONMENT, False)
+        assert "add --new" in refused.stderr
+
+
+def test_single_node_is_not_set_up_if_join_cannot_listen_for_other_nodes(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as other_program:
+        node = JoinedNode("a", tmp_path, other_program.getsockname()[1])
+        invoke("init", node.url)
+        refused = join(node)
+    assert (refused.exit_code, node.directory.exists()) == (ExitCode.ENVIRONMENT, False)
+    assert "cannot listen" in refused.stderr
