@@ -1,6 +1,6 @@
 """Fake programs for the machines of `machines.py`. Usage: `fake_programs.py NAME ARGUMENTS`.
 
-`apt-get` does nothing, because the packages are already installed. `git clone` links to this
+`apt-get` does nothing, because the packages are already installed. `git clone` copies this
 checkout, and creates a virtual environment with its packages. `systemctl` starts and stops the
 command of a unit file.
 """
@@ -8,6 +8,7 @@ command of a unit file.
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -28,7 +29,8 @@ def git(*arguments: str) -> None:
     clone = Path(arguments[-1])
     (clone / "requirements").mkdir(parents=True)
     (clone / "requirements" / "setup.sh").touch()
-    (clone / "src").symlink_to(CHECKOUT / "src")
+    shutil.copy(CHECKOUT / "requirements" / "install.sh", clone / "requirements")
+    shutil.copytree(CHECKOUT / "src", clone / "src")
     environment = clone / ".venv"
     venv.create(environment, symlinks=True)
     site = sysconfig.get_path("purelib", "venv", {"base": str(environment)})

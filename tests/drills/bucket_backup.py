@@ -1,4 +1,4 @@
-"""The backup to a bucket, as the deployment guide sets it up on `c`."""
+"""The backup to a bucket, as the deployment guide sets it up."""
 
 import os
 import re
@@ -27,7 +27,7 @@ class BucketBackup(Program):
     unit = SERVICE
 
     def __init__(self, system, endpoint):
-        super().__init__(system.c)
+        super().__init__(system.backup_machine)
         self._system, self._endpoint = system, endpoint
         self._saved_settings = system.workstation.home / "bucket.env"
         self.directory = system.site.directory / "history"
@@ -54,7 +54,7 @@ class BucketBackup(Program):
             f"Environment=METRICS_PORT={free_ports(1)[0]}\n{command} --every 0.5\n"
         )
         values = {"ENDPOINT": self._endpoint, "KEY": ACCESS_KEY, "SECRET": SECRET_KEY}
-        steps = self._system.procedure("deploy.md", "5. Start the backup on `c`")
+        steps = self._system.procedure("deploy.md", "5. Start the backup on `a`")
         steps.run(1, on=self.machine, BUCKET=FIRST_PREFIX if is_first else self.location, **values)
         self._saved_settings.write_text(self.machine.path("/etc/replog/bucket.env").read_text())
 

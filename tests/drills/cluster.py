@@ -33,7 +33,7 @@ class DeployedCluster:
 
     def deploy(self, machines: Sequence[Machine]) -> None:
         """Join the machines in this order, and create the administrator's token."""
-        self.workstation.run("replog init a.example b.example c.example")
+        self.workstation.run(f"replog init {' '.join(sorted(one.name for one in machines))}")
         for machine in machines:
             self.workstation.run(
                 f"ssh root@{machine.name} replog join {machine.name} <cluster.secret"

@@ -107,7 +107,8 @@ def _check_doctor(system: System) -> None:
     appends that a node refused during the drill, which `doctor` lists for an hour.
     """
     outputs: list[Output] = []
-    allowed = ("entry behind", "entries behind", "has refused", *system.ledger.allowed_findings)
+    allowed = ["entry behind", "entries behind", "has refused", "append attempt"]
+    allowed += system.ledger.allowed_findings
 
     def is_clean() -> bool:
         outputs.append(system.workstation.attempt("replog doctor --json"))

@@ -1,8 +1,8 @@
-"""The manual's restart of one node after the other, on which several procedures build."""
+"""The manual's restarts of the nodes and of their clients, on which several procedures build."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from tests.drills.machines import Machine
 from tests.drills.system import System
@@ -24,3 +24,18 @@ def restart_node(system: System, machine: Machine) -> None:
     else:
         steps.skip(2)
         system.workstation.run("replog status --wait")
+
+
+def urls(machines: Sequence[Machine]) -> str:
+    return ",".join(machine.url for machine in machines)
+
+
+def update_clients(system: System, nodes: Sequence[Machine]) -> None:
+    steps = system.procedure("maintenance.md", "Update the clients")
+    edit = "sed -i 's|^REPLOG_URL=.*|REPLOG_URL=URLS|'"
+    system.workstation.run(f"{edit} *.env", URLS=urls(nodes))
+    system.backup.machine.run(f"{edit} /etc/replog/backup.env", URLS=urls(nodes))
+    for program in system.programs:
+        program.restart()
+    steps.run(3)
+    system.wait_working()

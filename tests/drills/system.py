@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import time
 import uuid
@@ -47,6 +46,7 @@ class System(DeployedCluster):
             replaces one of them has the current version.
 
     Attributes:
+        backup_machine: With three nodes it is `c`, so that a drill can lose `a` but not the backup.
         programs: The programs that must be working at the end.
     """
 
@@ -64,7 +64,8 @@ class System(DeployedCluster):
     ) -> None:
         super().__init__(directory)
         self.has_failover = failover
-        self._is_single = is_single
+        self.is_single = is_single
+        self.backup_machine = self.a if is_single else self.c
         self._create_backup = create_backup
         self._deployment = deployment
         self._disk_size = disk_size
@@ -81,16 +82,21 @@ class System(DeployedCluster):
             self.ledger.allowed_findings.append(f"runs version {release}")
         self._cleanup = ExitStack()
 
+    @property
+    def first_machines(self) -> list[Machine]:
+        """The machines that `cluster.secret` names."""
+        return [self.a] if self.is_single else [self.a, self.b, self.c]
+
     def __enter__(self) -> Self:
         try:
-            for machine in (self.a, self.b, self.c) if self._disk_size else ():
+            for machine in self.first_machines if self._disk_size else ():
                 disk = small_disk(machine.data, size=self._disk_size)
                 self.disks[machine] = self._cleanup.enter_context(disk)
             self._cleanup.enter_context(self.site)
             self._create_programs()
             self._write_old_log()
             if self._deployment is None:
-                self.deploy([self.a] if self._is_single else [self.c, self.b, self.a])
+                self.deploy(self.first_machines[::-1])
                 self.create_tokens(*self.applications, self.notary)
                 self.backup.install()
             else:
@@ -118,7 +124,7 @@ class System(DeployedCluster):
 
     def _write_old_log(self) -> None:
         """Prepare each node's data for its first start, because `replog join` refuses old data."""
-        nodes = (self.a,) if self._is_single else (self.a, self.b, self.c)
+        nodes = self.first_machines
         prepared = {machine: self.site.directory / "old-log" / machine.name for machine in nodes}
         voters = [machine.url for machine in nodes if self.has_failover]
         self.ledger.old_log.write(*prepared.values(), voters=voters, backup=self.backup.directory)
@@ -135,8 +141,6 @@ class System(DeployedCluster):
     def configure(self, machine: Machine) -> None:
         """Add the cluster's settings to the file that `replog join` wrote."""
         text = machine.config.read_text() + f"{deployment_settings(self.backup.track)}\n"
-        if self._is_single:
-            text = re.sub(r"secondaries = .*\n", "", text)
         machine.config.write_text(text if self.has_failover else text.replace('"new"', '"off"'))
 
     def _create_programs(self) -> None:
@@ -149,7 +153,7 @@ class System(DeployedCluster):
         self._cleanup.callback(self.consumer.close_receiver)
         self.subscriber = programs.Subscriber(self.workstation)
         self.notary = programs.Notary(self.workstation)
-        self.backup = programs.Backup(self.a if self._is_single else self.c)
+        self.backup = programs.Backup(self.backup_machine)
         if self._create_backup is not None:
             self.backup = self._create_backup(self)
         self.producers = (self.writer, self.conditional_writer, self.sender)

@@ -74,7 +74,7 @@ def test_staging_copy_has_the_entries_of_production_but_no_access_to_it(producti
     steps.run(2, x=x, y=y, z=z)
     for clone in clones:
         steps.run(3, on=clone)
-    steps.run(4, on=x, BACKUP=x.path("/var/lib/replog-cloned"))
+    steps.run(4, on=x, BACKUP=x.path("/var/lib/replog/.old-clone"))
     for clone in clones:
         steps.run(5, on=clone)
     steps.run(6, x=x)
