@@ -58,17 +58,25 @@ class PostgresServer:
     def __exit__(self, *error):
         self._cleanup.close()
 
+    @contextmanager
+    def stopped(self):
+        """Crash the server, and start it again at the end of the context."""
+        self._stop()
+        try:
+            yield
+        finally:
+            self._start()
+            self._wait_up()
+
     def copy_to_standby(self):
         """Make a copy that gets no later transaction, like an asynchronous standby that lags."""
         self._run("pg_basebackup", "-d", self.url, "-D", "standby", "-c", "fast", "--no-sync")
 
     def fail_over(self):
         """Crash the server, and start the standby's copy at the same address."""
-        self._stop()
-        shutil.rmtree(self._directory / "data")
-        (self._directory / "standby").rename(self._directory / "data")
-        self._start()
-        self._wait_up()
+        with self.stopped():
+            shutil.rmtree(self._directory / "data")
+            (self._directory / "standby").rename(self._directory / "data")
 
     def _run(self, program, *arguments):
         subprocess.run([self._programs / program, *arguments], check=True, **self._options)
