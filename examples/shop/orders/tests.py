@@ -3,7 +3,7 @@
 import io
 import json
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from unittest.mock import patch
 from uuid import uuid4
@@ -12,8 +12,10 @@ from django.core.management import call_command
 from django.db import OperationalError, connection, transaction
 from django.test import TestCase, TransactionTestCase, skipUnlessDBFeature
 
+from orders.lost_changes import UnknownChangeError, is_lost
 from orders.models import Order, change_order
 from orders.outbox import Outbox, publish
+from replog import Entry
 
 
 def published():
@@ -112,3 +114,23 @@ class ConcurrencyTests(TransactionTestCase):
         with ThreadPoolExecutor(8) as threads:
             list(threads.map(change, range(40)))
         self.assertEqual([event["version"] for event in published()], list(range(1, 41)))
+
+
+class LostChangeTests(TestCase):
+    def entry(self, event_id, *, hours_ago=1):
+        time = datetime.now(UTC) - timedelta(hours=hours_ago)
+        return Entry(1, json.dumps({"event_id": str(event_id)}), time=time)
+
+    def test_only_a_missing_change_is_lost(self):
+        self.assertFalse(is_lost(self.entry(change_order("17", "a", 1).event_id)))
+        self.assertFalse(is_lost(Entry(1, '{"erased":true}')))
+        with self.assertLogs():
+            self.assertTrue(is_lost(self.entry(uuid4())))
+
+    def test_nothing_is_lost_in_a_database_without_changes(self):
+        self.assertFalse(is_lost(self.entry(uuid4())))
+
+    def test_missing_change_is_undecided_without_a_later_one(self):
+        change_order("17", "a", 1)
+        with self.assertRaises(UnknownChangeError):
+            is_lost(self.entry(uuid4(), hours_ago=-1))

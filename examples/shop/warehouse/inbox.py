@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from django.db import OperationalError, close_old_connections, models, transaction
+from django.db.models import Q
 
 from replog import Client, Entry
 
@@ -42,7 +43,6 @@ class Progress(models.Model):
 
     name = models.CharField(primary_key=True, max_length=64)
     checkpoint = models.CharField(max_length=64, default="")
-    is_migrated = models.BooleanField(default=False)  # See `adopt_offset`.
 
 
 @dataclass
@@ -53,6 +53,7 @@ class Receiver:
     apply: Callable[[Event], None]
     partition: int = 0
     partitions: int = 1
+    should_skip: Callable[[Entry], bool] | None = None
     expected: str = ""
     """The database has at least this checkpoint, unless it has lost transactions."""
 
@@ -65,8 +66,6 @@ class Receiver:
         """Return the stored checkpoint. A new partition starts at that of the whole consumer."""
         close_old_connections()  # Django itself replaces a broken connection only between requests.
         whole, _ = Progress.objects.get_or_create(name=self.consumer)
-        if whole.is_migrated and not whole.checkpoint:
-            raise InboxError(f"the database has lost all progress of {self.name}: restart it")
         own, _ = Progress.objects.get_or_create({"checkpoint": whole.checkpoint}, name=self.name)
         self.expected = own.checkpoint
         return self.expected
@@ -79,11 +78,16 @@ class Receiver:
                 # After a failure, `consume` calls `resume`, and delivers the lost entries again.
                 raise InboxError(f"the database has lost transactions of {self.name}")
             if progress.checkpoint < entry.checkpoint:  # Otherwise another process came first.
-                if zlib.crc32((entry.topic or "").encode()) % self.partitions == self.partition:
+                if self.should_apply(entry):
                     self.apply_once(json.loads(entry.message))
                 progress.checkpoint = entry.checkpoint
                 progress.save()
         self.expected = entry.checkpoint
+
+    def should_apply(self, entry: Entry) -> bool:
+        if zlib.crc32((entry.topic or "").encode()) % self.partitions != self.partition:
+            return False
+        return self.should_skip is None or not self.should_skip(entry)
 
     def apply_once(self, event: Event) -> None:
         if event == {"erased": True}:
@@ -102,10 +106,13 @@ def receive(
     accept_missing_history: bool = False,
     partition: int = 0,
     partitions: int = 1,
+    should_skip: Callable[[Entry], bool] | None = None,
 ) -> None:
     """Call `apply` for each new event, in a transaction, until SIGTERM or Ctrl-C.
 
     A failing event is retried until it succeeds. An event without a `type` gets the type None.
+    If the publisher shares this database, let `should_skip` return True for the event of a change
+    that a failover has lost. Otherwise, the consumer applies it.
 
     Raises:
         TrimmedError: the log lacks entries that the consumer needs. A new one needs all entries,
@@ -116,9 +123,8 @@ def receive(
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
-    receiver = Receiver(consumer, apply, partition, partitions)
+    receiver = Receiver(consumer, apply, partition, partitions, should_skip)
     with Client.from_env() as client:
-        adopt_offset(client, consumer, topic)
         while not stop.is_set():
             try:
                 client.consume(
@@ -145,36 +151,9 @@ def checkpoint_at(client: Client, entry_id: int | None) -> str:
     return Entry(entry_id, "").with_checkpoint(master.log_id[:8]).checkpoint
 
 
-def adopt_offset(client: Client, consumer: str, topic: str) -> None:
-    """Continue from the cluster's offset if the consumer ran before the inbox had checkpoints.
-
-    A replay from the start would apply the entries that an operator had skipped. Only a project
-    that has migrated from the inbox of release 1.7.0 needs this function.
-    """
-    progress = Progress.objects.filter(name=consumer).first()
-    if progress is None:
-        is_migrated = Progress.objects.filter(is_migrated=True).exists()
-        if is_migrated and (offset := cluster_offset(client, consumer)) is not None:
-            raise InboxError(
-                f"{consumer} has run before, but the inbox's migration did not list it, so it "
-                f"could repeat events. Run set_checkpoint with {offset}, or with 0 if this "
-                "database has none of its work"
-            )
-    elif progress.is_migrated and not progress.checkpoint:
-        if (offset := cluster_offset(client, consumer)) is None:
-            raise InboxError(f"the cluster has no offset for {consumer}: run set_checkpoint")
-        # After a failover of the database, the offset is ahead of what the inbox has.
-        for entry in client.read(topic=topic, contains='"event_id"', to=offset, last=1):
-            key = {"consumer": consumer, "event_id": entry.json()["event_id"]}
-            if not InboxEvent.objects.filter(**key).exists():
-                raise InboxError(
-                    f"{consumer} has passed entry {entry.id}, but the inbox lacks its event. If "
-                    "the database has lost transactions, publish all events again. If you have "
-                    f"skipped that entry on purpose, run set_checkpoint with {offset}"
-                )
-        unset = Progress.objects.filter(name=consumer, checkpoint="")  # A standby may come first.
-        unset.update(checkpoint=checkpoint_at(client, offset))
-
-
-def cluster_offset(client: Client, consumer: str) -> int | None:
-    return next((one.handled_id for one in client.consumers() if one.name == consumer), None)
+def reset(consumer: str) -> None:
+    """Make a consumer apply all events again. Empty its tables in the same transaction."""
+    rows = Progress.objects.filter(Q(name=consumer) | Q(name__startswith=f"{consumer}:"))
+    if not rows.update(checkpoint=""):
+        raise InboxError(f"no consumer named {consumer} has run with this database")
+    InboxEvent.objects.filter(consumer=consumer).delete()

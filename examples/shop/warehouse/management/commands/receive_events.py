@@ -1,6 +1,7 @@
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from consumers import CONSUMERS, TOPICS
+from orders.lost_changes import is_lost
 from replog import ClientError, TrimmedError
 from warehouse.inbox import InboxError, receive
 
@@ -37,6 +38,7 @@ class Command(BaseCommand):
                 accept_missing_history=accept_missing_history,
                 partition=partition,
                 partitions=partitions,
+                should_skip=is_lost,  # A service without the app `orders` omits this.
             )
         except TrimmedError as error:
             raise CommandError(
