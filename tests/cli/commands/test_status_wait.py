@@ -95,6 +95,13 @@ def test_wait_covers_the_members_behind_a_load_balancer(node, fault):
     assert (result.exit_code, node.responses) == (0, []), result.output
 
 
+def test_wait_covers_a_member_that_the_variable_does_not_list(node):
+    node.responses = [OK, OK, members(a={"url": node.url}, b={"health": "UNHEALTHY"})]
+    result = invoke("status", "--wait", "--timeout", "0", env={"REPLOG_URL": node.url})
+    assert result.exit_code == ExitCode.ENVIRONMENT
+    assert "the member http://b" in result.stderr
+
+
 def test_named_node_must_vote_now_but_other_members_may_be_down(node):
     voter = {"node_id": "a", "voting": {"required": 1, "reachable": 1}}
     node.default_health = json.dumps(json.loads(HEALTHY) | voter).encode()
