@@ -13,7 +13,7 @@ from reliability.harnesses.syscalls.after_failure import (
     refused_but_written,
     syncs_after,
 )
-from reliability.harnesses.syscalls.loop_device import loop_disk
+from reliability.harnesses.syscalls.loop_device import BRIEF_FAILURE_CASE, loop_disk, run_case
 from reliability.strace_parser import Call, ProcessExit, Trace
 from tests.support.prerequisites import LOOP_MOUNTS
 from tests.support.skips import require
@@ -157,3 +157,8 @@ def test_filling_a_disk_allows_for_space_used_by_write_back(
         disk.exhaust_space(leave=0)
         assert (checks, real(memory).f_bavail) == (2, 0)
         disk.release_space()
+
+
+def test_node_that_restarts_after_a_brief_failure_of_ext4_loses_nothing(tmp_path: Path) -> None:
+    require(LOOP_MOUNTS)
+    assert run_case(BRIEF_FAILURE_CASE, tmp_path) == {"failed": 1}

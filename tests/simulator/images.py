@@ -29,6 +29,8 @@ class Inode:
         unsynced: The changes that lead from `durable` to `cached`, oldest first.
         rewrites: The number of changes to existing durable bytes. An incremental reader of the
             durable image starts again when this changes.
+        unwritten: The bytes of the new sectors that a failed sync did not store. Whatever is
+            written there is stored as zeros, until their pages are evicted or truncated.
     """
 
     cached: bytearray = field(default_factory=bytearray)
@@ -36,6 +38,13 @@ class Inode:
     unsynced: list[Change] = field(default_factory=list)
     is_locked: bool = False
     rewrites: int = 0
+    unwritten: range = range(0)
+
+    def evict(self) -> None:
+        """Drop the cached pages, unless some are dirty."""
+        if not self.unsynced:
+            self.cached = bytearray(self.durable)
+            self.unwritten = range(0)
 
 
 @dataclass(slots=True, eq=False)
@@ -91,6 +100,10 @@ def apply(image: bytearray, change: Change) -> None:
     if len(image) < change.offset:
         image.extend(bytes(change.offset - len(image)))
     image[change.offset : change.offset + len(change.data)] = change.data
+
+
+def round_up_to_sector(size: int) -> int:
+    return size + -size % SECTOR_BYTES
 
 
 def tear_write(random: Random, offset: int, data: bytes) -> Sequence[Change]:

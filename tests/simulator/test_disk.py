@@ -224,6 +224,27 @@ def test_after_a_failed_sync_the_next_one_succeeds_and_the_data_may_be_gone() ->
     assert outcomes(act) >= {b"ab", b"a", b""}
 
 
+@pytest.mark.parametrize("remedy", [None, "drop the pages", "truncate"])
+def test_new_sectors_of_a_failed_sync_store_zeros_while_they_are_cached(remedy: str | None) -> None:
+    disk, data = SimFilesystem(Random(0)), b"x" * 2000
+    file = disk.open("/f", writable=True, create=True)
+    file.write_at(0, data[:100])
+    file.sync()
+    file.write_at(100, data[100:600])
+    disk.syncs_to_fail, disk.keeps_unsynced = 1, 0.0
+    with pytest.raises(OSError, match="Input/output"):
+        file.sync()
+    if remedy == "drop the pages":
+        disk.drop_cached_pages("/f")
+    elif remedy == "truncate":
+        file.truncate(100)
+    file.write_at(0, data)
+    file.sync()
+    assert file.read_at(0, 2000) == data
+    disk.drop_clean_pages()
+    assert file.read_at(0, 2000) == (data if remedy else data[:512] + bytes(512) + data[1024:])
+
+
 def test_full_disk_accepts_only_partial_writes_and_overwrites() -> None:
     disk = SimFilesystem(Random(3))
     disk.make_directory("/d")

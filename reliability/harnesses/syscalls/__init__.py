@@ -61,7 +61,8 @@ HARNESSES = (
         guarantee="a failed write or sync is never acknowledged",
         method=(
             "the device under one node's ext4 fails under load; a trace must show "
-            "that the node syncs no more and exits within 1 s"
+            "that the node syncs no more and exits within 1 s. In one case, the failure "
+            "passes, and the node continues without a remount"
         ),
         unit="disks",
         cases=100,

@@ -8,6 +8,7 @@ process's sync fails first, ext4 becomes read-only and the node's next write fai
 from __future__ import annotations
 
 import errno
+import json
 import os
 import re
 import subprocess
@@ -21,6 +22,7 @@ from typing import Self
 
 from reliability.clusters import HarnessCluster
 from reliability.convergence import converge_and_check
+from reliability.disks import read_disk
 from reliability.harness import Counts, Mode, Violation, mode_of
 from reliability.harnesses.syscalls.after_failure import (
     first_failure,
@@ -33,14 +35,17 @@ from reliability.strace import Strace
 from reliability.strace_parser import Trace
 from reliability.workload import Clients
 from replog.history.parser import read_history
-from tests.support.cluster import MASTER, S1, S2, wait_live
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.patched import patch
 from tests.support.waiting import wait_until
 
 VICTIMS = (MASTER, S1, MASTER)
 """The failing node, rotating by case. In the last position, a fixed master is alone."""
+BRIEF_FAILURE_CASE = 4
+"""This case runs `fail_briefly`. It is the first one with a fixed master."""
 TMPFS_SIZE = "16m"
 SIZE_BYTES = 32 * 1024 * 1024
+JOURNAL_INODE = 8
 FREE_BYTES_MAX = 1024 * 1024
 """The most space that is left to the device, enough for a few hundred appends."""
 
@@ -75,6 +80,13 @@ class LoopDisk:
         with self._image.open("wb") as file:
             file.truncate(SIZE_BYTES)
         run("mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=1", self._image)
+
+    def allocate_journal(self) -> None:
+        """Give the journal its space now, so that a full device does not abort it."""
+        block_bytes = os.statvfs(self._mount).f_frsize
+        with self._image.open("r+b") as file:
+            for block in run("debugfs", "-R", f"blocks <{JOURNAL_INODE}>", self._image).split():
+                os.posix_fallocate(file.fileno(), int(block) * block_bytes, block_bytes)
 
     def mount(self) -> None:
         run("mount", "-o", self._options, self._image, self._mount)
@@ -173,12 +185,14 @@ class Plan:
 
 
 def run_case(case: int, directory: Path, *patches: str, is_timed: bool = True) -> Counts:
-    """Make one node's disk fail permanently under load. The case number selects how and when.
+    """Make one node's disk fail. The case number selects how and when.
 
     Args:
         patches: Bugs to plant in that node, for testing this harness.
         is_timed: Whether the node must exit within `EXIT_TIMEOUT_S`.
     """
+    if case == BRIEF_FAILURE_CASE:
+        return fail_briefly(directory, *patches)
     plan = Plan.of(case)
     with (
         loop_disk(
@@ -210,6 +224,40 @@ def run_case(case: int, directory: Path, *patches: str, is_timed: bool = True) -
             )
         )
         cluster.close()
+        return counts
+
+
+def fail_briefly(directory: Path, *patches: str) -> Counts:
+    """Fail one write of a single node, restart it without remounting, append, remount and verify.
+
+    The restarted node finds the pages of the failed write in the cache, and continues after them.
+    """
+    with (
+        loop_disk(directory / "memory", directory / MASTER, turns_read_only=False) as disk,
+        ProcessCluster(directory, secondaries=0) as cluster,
+    ):
+
+        def append(message: str) -> bool:
+            body = json.dumps({"message": message})
+            return cluster.request(MASTER, "POST", "/logs", body).is_success
+
+        node, later = cluster.master, [f"later {number}" for number in range(10)]
+        patch(node, *patches)
+        disk.allocate_journal()
+        cluster.start_all()
+        assert append("before")
+        run("sync", "--file-system", node.data)
+        disk.exhaust_space(leave=0)
+        assert not append("x" * 100_000), "the disk did not fail"
+        counts = _check_exit(node.wait_for_exit(), node.output().splitlines())
+        disk.release_space()
+        cluster.start_all()
+        assert all(map(append, later))
+        cluster.stop(MASTER)
+        disk.unmount()
+        disk.mount()
+        if lost := {"before", *later} - set(read_disk(node.data).messages):
+            raise Violation(f"entries were lost after a brief disk failure: {sorted(lost)}")
         return counts
 
 

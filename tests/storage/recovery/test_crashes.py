@@ -17,6 +17,7 @@ from tests.storage.faults import FaultyFilesystem
 from tests.storage.logs import (
     DIRECTORY,
     QUARANTINE,
+    SEGMENTS,
     append,
     append_durably,
     disk_with,
@@ -342,3 +343,52 @@ def test_state_recovered_after_a_failed_sync_survives_a_power_loss(run, is_torn)
         assert (files_of(disk), mark_in(disk)) == seen, number
         assert open_log(disk).head == head
     assert number > 3
+
+
+open_one_segment = partial(open_log, segment_bytes_max=100_000)
+
+
+def after_a_failed_sync(seed):
+    """Return a disk with three acknowledged entries, and a fourth that is only cached."""
+    disk = SimFilesystem(Random(seed))
+    log = open_one_segment(disk)
+    for text in ("first", "second", "third"):
+        append_durably(log, text)
+    assert mark_in(disk).head.last_id == 1
+    append(log, "x" * 5000)
+    disk.syncs_to_fail, disk.keeps_unsynced = 1, 0.0
+    with pytest.raises(SyncFailedError):
+        log.sync()
+    killed(disk)
+    return disk
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_entries_acknowledged_after_a_failed_sync_survive_a_power_loss(seed):
+    disk = after_a_failed_sync(seed)
+    head = append_durably(open_one_segment(disk), "later")
+    disk.lose_power()
+    log = open_one_segment(disk)
+    assert (log.head, log.damage) == (head, ())
+
+
+def test_crash_during_the_rewrite_after_a_failed_sync_loses_nothing_acknowledged():
+    acknowledged, last_ids = read(open_one_segment(after_a_failed_sync(0)), 1, 3), set()
+    for disk in crashed_disks(open_one_segment, after_a_failed_sync):
+        head = open_one_segment(disk).head
+        disk.lose_power()
+        log = open_one_segment(disk)
+        assert (log.head, read(log, 1, 3)) == (head, acknowledged)
+        last_ids.add(head.last_id)
+    assert last_ids == {3, 4}
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_batch_of_a_failed_sync_is_stored_although_damage_precedes_it(seed):
+    disk = after_a_failed_sync(seed)
+    [(name, file)] = disk.cached_files(SEGMENTS)
+    disk.flip_bit(f"{SEGMENTS}/{name}", file.cached.index(b"third"), 0)
+    content = bytes(file.cached)
+    log = open_one_segment(disk)
+    assert (log.head.last_id, log.last_valid_head.last_id) == (2, 4)
+    assert file.durable == content
