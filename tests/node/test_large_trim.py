@@ -3,6 +3,7 @@
 import os
 import shutil
 from contextlib import closing
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,8 @@ from replog.node.disk.directory import open_directory
 from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
 from replog.storage.repair.repairer import Repairer
-from tests.storage.logs import read
+from tests.simulator.disk import NodeDied
+from tests.storage.logs import DIRECTORY, disk_with, read
 from tests.support.old_log import OldLog
 
 
@@ -72,6 +74,26 @@ def test_trim_examines_only_the_files_that_it_deletes(directory, tmp_path, monke
     assert first_ids_of_files(tmp_path) == [21, 31, 41]
     assert min(int(file.name[:20]) for file in tmp_path.glob("index/*.index")) == 21
     assert directory.log.size == sum(file.stat().st_size for file in tmp_path.glob("segments/*"))
+
+
+def test_power_loss_during_a_trim_keeps_either_the_segments_or_their_tail(tmp_path):
+    """A backup that ends in the last trimmed segment needs one of them to continue."""
+    OldLog(entries=50, segments=5).write(tmp_path)
+    paths = filter(Path.is_file, tmp_path.rglob("*"))
+    files = {f"{DIRECTORY}/{path.relative_to(tmp_path)}": path.read_bytes() for path in paths}
+    outcomes = set()
+    for call in count(1):
+        disk = disk_with(files)
+        directory = open_directory(disk, DIRECTORY, role=Role.MASTER, take_over=False)
+        disk.calls_to_death, disk.keeps_unsynced = call, 1.0
+        try:
+            directory.trim(21)
+            break
+        except NodeDied:
+            disk.lose_power()
+        log = open_directory(disk, DIRECTORY, role=Role.MASTER, take_over=False).log
+        outcomes.add((log.first_id, log.trimmer.tail is not None))
+    assert outcomes == {(1, False), (21, True)}
 
 
 def test_trim_continues_after_a_failed_deletion(directory, tmp_path):

@@ -66,9 +66,14 @@ def _read_from_last_entry_trailer(file: File, size: int) -> bytes:
 
 
 def store_tail(files: DerivedFiles, tail: TrimmedTail) -> None:
-    """Try to write the file, which has a line with its checksum, a line of JSON, and the data."""
+    """Try to write the file, which has a line with its checksum, a line of JSON, and the data.
+
+    Unlike the other files of `index/`, it cannot be rebuilt, so it is synced.
+
+    Raises: SyncFailedError.
+    """
     content = b"%b\n%b" % (msgspec.json.encode(tail.listed), tail.data)
-    files.write(TAIL_FILE_NAME, b"%b\n%b" % (_checksum(content), content))
+    files.write_durably(TAIL_FILE_NAME, b"%b\n%b" % (_checksum(content), content))
 
 
 def load_tail(files: DerivedFiles) -> TrimmedTail | None:
