@@ -191,3 +191,23 @@ def test_real_file_is_kept_without_being_copied(tmp_path, monkeypatch):
     assert read(log) == ORIGINAL.lines(20)
     log.close()
     assert [path.stat().st_ino for path in (tmp_path / QUARANTINE).iterdir()] == [inode]
+
+
+@pytest.mark.parametrize("block", range(4))
+def test_bad_block_in_the_marks_is_skipped_and_then_overwritten(block):
+    disk = disk_with(ORIGINAL.files)
+    disk.add_bad_block("data/marks", 4096 * block, 4096 * (block + 1))
+    log = opened(disk)
+    assert (log.head, log.damage, log.warnings) == (ORIGINAL.head, (), ())
+    for text in ("more", "and more"):
+        log.store_commit_mark(append_durably(log, text).last_id)
+    log.close()
+    assert disk.open("data/marks", writable=False).read_at(0, 4 * 4096).count(b"check") == 4
+
+
+def test_read_error_of_both_durable_marks_fails_the_start_and_changes_nothing():
+    disk = disk_with(ORIGINAL.files)
+    disk.add_bad_block("data/marks", 0, 2 * 4096)
+    with pytest.raises(StorageError, match="Input/output error"):
+        opened(disk)
+    assert everything(disk) == ORIGINAL.files
