@@ -26,6 +26,7 @@ from replog.node.disk.directory import (
 )
 from replog.node.startup.markers import MARKER_NAMES
 from replog.storage.files import PosixFilesystem, to_storage_error
+from replog.storage.mounts import require_mounted
 from replog.storage.node_state import StoredNodeState, store_node_state
 
 
@@ -87,6 +88,7 @@ def open_restore_target(directory: str, *, is_archive: bool = False) -> Iterator
     Raises:
         ReplogError: the directory is in use, holds a log, or cannot be written.
     """
+    require_mounted(directory)
     filesystem, path = PosixFilesystem(), Path(directory)
     is_new = not os.path.exists(directory)
     with closing(lock_directory(filesystem, directory)):
