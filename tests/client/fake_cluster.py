@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 import httpx2
 
 from replog.client import Entry
-from replog.client.subscriptions import IDLE_HEARTBEATS_MAX
+from replog.client.reading.subscriptions import IDLE_HEARTBEATS_MAX
 from replog.http.problems import PROBLEMS, ProblemDetails
 
 URLS = ("http://a", "http://b", "http://c")

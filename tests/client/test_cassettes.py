@@ -9,7 +9,7 @@ import pytest
 import vcr
 
 from replog import Client
-from replog.client.connections import Connections
+from replog.client.network.connections import Connections
 from tests.client.both_clients import follow
 from tests.client.fake_cluster import FakeCluster, entries, messages
 from tests.client.fake_server import served

@@ -18,9 +18,9 @@ from replog.client import (
     SupersededError,
     TrimmedError,
     UnreachableError,
-    pagination,
 )
-from replog.client.urls import normalize_urls
+from replog.client.arguments.urls import normalize_urls
+from replog.client.reading import pagination
 from tests.client.both_clients import follow
 from tests.client.fake_cluster import (
     URLS,

@@ -118,8 +118,8 @@ def test_follow_notices_a_trim_just_before_its_stream_opens(harness):
 
 @pytest.mark.slow
 def test_trim_overtakes_a_streamed_read_and_a_search_without_matches(tmp_path, monkeypatch):
-    monkeypatch.setattr("replog.client.read_ahead.PAUSE_S_MAX", float("inf"))
-    monkeypatch.setattr("replog.client.pagination.SCAN_FOR_S", 0)
+    monkeypatch.setattr("replog.client.reading.read_ahead.PAUSE_S_MAX", float("inf"))
+    monkeypatch.setattr("replog.client.reading.pagination.SCAN_FOR_S", 0)
     with ProcessCluster(tmp_path, secondaries=0) as cluster, Client(cluster.urls) as client:
         patch(cluster.master, "small_segments")
         cluster.start_all()

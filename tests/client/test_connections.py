@@ -32,8 +32,8 @@ def ports(cluster):
 
 
 async def test_many_tasks_reuse_their_connections(monkeypatch):
-    monkeypatch.setattr("replog.client.http_pools.IDLE_TIMEOUT_S", 3600)
-    monkeypatch.setattr("replog.client.http_pools.SURPLUS_IDLE_S", 3600)
+    monkeypatch.setattr("replog.client.network.http_pools.IDLE_TIMEOUT_S", 3600)
+    monkeypatch.setattr("replog.client.network.http_pools.SURPLUS_IDLE_S", 3600)
     monkeypatch.setattr("tests.support.quiet_server.QuietServer.request_queue_size", 64)
     cluster = FakeCluster(messages=["m1"])
     with served(cluster) as url:
@@ -159,7 +159,7 @@ def test_own_transport_may_read_the_response_first(harness):
 
 
 def test_close_interrupts_a_thread_that_waits_in_an_own_transport(monkeypatch):
-    monkeypatch.setattr("replog.client.retry.RESPONSE_TIMEOUT_S", 2 * DEADLINE_S)
+    monkeypatch.setattr("replog.client.retries.retry.RESPONSE_TIMEOUT_S", 2 * DEADLINE_S)
     with ThreadPoolExecutor() as threads, socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(DEADLINE_S)
         url = f"http://127.0.0.1:{server.getsockname()[1]}"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from replog.client.consumer.checkpoints import parse_offset
+from replog.client.arguments.checkpoints import parse_offset
 from replog.client.consumer.source import ConsumerSource, resolve_start
 from replog.client.errors import OtherLogError
 from replog.client.wire import ConsistencyRequirement, NodeResponse

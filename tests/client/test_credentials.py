@@ -5,8 +5,8 @@ import base64
 import pytest
 
 from replog.client import Client, ClientError
-from replog.client.connections import strip_invisible
-from replog.client.urls import normalize_urls
+from replog.client.arguments.urls import normalize_urls
+from replog.client.network.connections import strip_invisible
 from tests.client.fake_cluster import FakeCluster, problem, respond_with
 from tests.client.fake_server import served
 

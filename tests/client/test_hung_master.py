@@ -10,9 +10,9 @@ from tests.support.waiting import DEADLINE_S
 
 
 def test_append_read_and_follow_continue_at_another_node(tmp_path, monkeypatch):
-    monkeypatch.setattr("replog.client.retry.RESPONSE_TIMEOUT_S", 3600)
-    monkeypatch.setattr("replog.client.subscriptions.STREAM_READ_TIMEOUT_S", 3600)
-    monkeypatch.setattr("replog.client.subscriptions.STREAM_OVERDUE_S", 1.5)
+    monkeypatch.setattr("replog.client.retries.retry.RESPONSE_TIMEOUT_S", 3600)
+    monkeypatch.setattr("replog.client.reading.subscriptions.STREAM_READ_TIMEOUT_S", 3600)
+    monkeypatch.setattr("replog.client.reading.subscriptions.STREAM_OVERDUE_S", 1.5)
     with ProcessCluster(tmp_path, failover=True) as cluster, ThreadPoolExecutor(3) as threads:
         cluster.start_all().wait_voting()
         master = cluster.node[cluster.current_master()]

@@ -42,7 +42,7 @@ class Proxy:
 
 @pytest.fixture
 def proxy(monkeypatch):
-    monkeypatch.setattr("replog.client.http_pools.MAY_BE_STALE_AFTER_S", 0)
+    monkeypatch.setattr("replog.client.network.http_pools.MAY_BE_STALE_AFTER_S", 0)
     proxy = Proxy()
     with served(proxy) as proxy.url:
         yield proxy

@@ -20,7 +20,7 @@ from replog.client import (
     PreconditionFailedError,
     UnreachableError,
 )
-from replog.client.httpx_transports import SOCKET_OPTIONS
+from replog.client.network.httpx_transports import SOCKET_OPTIONS
 from tests.client.both_clients import with_known_cluster
 from tests.client.fake_cluster import URLS, FakeCluster, lose_response, problem, respond_with
 

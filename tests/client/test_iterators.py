@@ -10,7 +10,10 @@ import httpx2
 import pytest
 
 from replog import AsyncClient, Client, ClosedError, TrimmedError, UnreachableError
-from replog.client import backoff, connections, iterators, pagination, read_ahead, subscriptions
+from replog.client import iterators
+from replog.client.network import connections
+from replog.client.reading import pagination, read_ahead, subscriptions
+from replog.client.retries import backoff
 from tests.client.fake_cluster import URLS, FakeCluster, line, messages, refuse, stream
 from tests.support.waiting import DEADLINE_S
 

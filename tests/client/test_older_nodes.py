@@ -5,7 +5,7 @@ import json
 import pytest
 
 from replog.client.older_nodes import OutdatedNodeError
-from replog.client.responses import PermanentFailure, TryOtherNode, classify_response
+from replog.client.retries.responses import PermanentFailure, TryOtherNode, classify_response
 from replog.client.wire import PROBLEM_JSON, NodeResponse
 
 OLDER_REFUSALS = [

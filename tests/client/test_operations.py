@@ -13,7 +13,7 @@ from replog.client.errors import (
     NotFreshError,
     UnreachableError,
 )
-from replog.client.retry import RESPONSE_GRACE_S
+from replog.client.retries.retry import RESPONSE_GRACE_S
 from replog.client.wire import (
     STATUS_TIMEOUT_S,
     EntryStreamDecoder,

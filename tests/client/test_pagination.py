@@ -4,7 +4,7 @@ import httpx2
 import pytest
 
 from replog.client import Client, Entry, OtherLogError, UnreachableError
-from replog.client.pagination import SearchTerms
+from replog.client.reading.pagination import SearchTerms
 from tests.client.both_clients import follow
 from tests.client.fake_cluster import (
     IDLE_HEARTBEATS,
@@ -110,7 +110,7 @@ def test_follow_from_now_starts_after_the_last_entry_of_the_master(harness):
 
 
 def test_follow_from_now_uses_the_end_of_a_node_without_a_master(harness, monkeypatch):
-    monkeypatch.setattr("replog.client.pagination.MASTER_CONFIRM_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("replog.client.reading.pagination.MASTER_CONFIRM_TIMEOUT_S", 0.0)
     harness.cluster.messages = messages(2)
     harness.cluster.statuses[A] = "no-master"
     harness.cluster.fail(A, perform, perform, stream(line(3)))

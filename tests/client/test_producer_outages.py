@@ -19,7 +19,7 @@ from replog import (
     Producer,
     UnreachableError,
 )
-from replog.client import backoff
+from replog.client.retries import backoff
 from tests.client.both_clients import with_known_cluster
 from tests.client.fake_cluster import URLS, FakeCluster, lose_response, messages, refuse
 from tests.support.waiting import wait_until

@@ -81,7 +81,7 @@ def test_closing_the_client_ends_the_wait(monkeypatch):
 
     pauses, client = [], Client(A, transport=httpx2.MockTransport(respond))
     clock = SimpleNamespace(**vars(time) | {"sleep": close_while_sleeping})
-    monkeypatch.setattr("replog.client.connections.time", clock)
+    monkeypatch.setattr("replog.client.network.connections.time", clock)
     with pytest.raises(ClosedError):
         client.append("x")
     assert 0 < sum(pauses) <= 2

@@ -5,7 +5,6 @@ import re
 import pytest
 
 from replog.client import errors
-from replog.client.backoff import RetryBudget
 from replog.client.errors import (
     ERROR_CLASS_BY_PROBLEM,
     NotANodeError,
@@ -16,8 +15,14 @@ from replog.client.errors import (
     UnavailableError,
     UnreachableError,
 )
-from replog.client.responses import PermanentFailure, RetryLater, TryOtherNode, classify_response
-from replog.client.retry import most_informative_error
+from replog.client.retries.backoff import RetryBudget
+from replog.client.retries.responses import (
+    PermanentFailure,
+    RetryLater,
+    TryOtherNode,
+    classify_response,
+)
+from replog.client.retries.retry import most_informative_error
 from replog.client.wire import NodeResponse, TransportFailure
 from replog.http.problems import PROBLEMS, ProblemDetails
 

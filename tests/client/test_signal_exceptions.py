@@ -14,7 +14,7 @@ import httpx2
 import pytest
 
 from replog import Client, UnreachableError
-from replog.client import httpx_transports
+from replog.client.network import httpx_transports
 from tests.client.both_clients import with_known_cluster
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_server import served

@@ -127,8 +127,8 @@ READS = {
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
 @pytest.mark.parametrize("name", ["writer", "reader"])
 def test_read_that_waits_for_lost_entries_names_the_restore(restored, monkeypatch, name, read):
-    monkeypatch.setattr("replog.client.pagination.CATCH_UP_TIMEOUT_S", 0.01)
-    monkeypatch.setattr("replog.client.pagination.MASTER_CONFIRM_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("replog.client.reading.pagination.CATCH_UP_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("replog.client.reading.pagination.MASTER_CONFIRM_TIMEOUT_S", 0.01)
     client = getattr(restored, name)
     assert client.get(1).message == "kept"
     with pytest.raises(OtherLogError) as raised:

@@ -18,8 +18,8 @@ import httpx2
 import pytest
 
 from replog import AsyncClient, Client, ClosedError, TrimmedError
-from replog.client.connections import Connections
-from replog.client.http_pools import IDLE_CONNECTIONS_MAX
+from replog.client.network.connections import Connections
+from replog.client.network.http_pools import IDLE_CONNECTIONS_MAX
 from replog.credentials.tokens import add_token
 from replog.testing import free_ports
 from tests.project.source import ROOT
@@ -53,8 +53,8 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def without_garbage_collector(monkeypatch):
-    monkeypatch.setattr("replog.client.connections.UNUSED_STREAM_CHECK_S", 0.05)
-    monkeypatch.setattr("replog.client.connections.POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr("replog.client.network.connections.UNUSED_STREAM_CHECK_S", 0.05)
+    monkeypatch.setattr("replog.client.network.connections.POLL_INTERVAL_S", 0.05)
     gc.disable()
     yield
     gc.enable()
@@ -246,7 +246,9 @@ async def test_paused_follow_passes_a_failover_and_a_trim(tmp_path, polled_ids):
 
 async def test_paused_follow_from_id_1_does_not_skip_a_trimmed_match(tmp_path, monkeypatch):
     polls = []
-    monkeypatch.setattr("replog.client.connections.call_later", lambda *a: polls.append(a[-1]))
+    monkeypatch.setattr(
+        "replog.client.network.connections.call_later", lambda *a: polls.append(a[-1])
+    )
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         patch(cluster.master, "small_segments")
         async with AsyncClient(cluster.start_all().urls) as client:
@@ -347,8 +349,8 @@ def test_close_ends_the_stream_of_a_paused_iterator(cluster):
 
 @pytest.mark.parametrize("is_async", [False, True])
 def test_close_interrupts_the_tls_handshake_of_another_thread(cluster, monkeypatch, is_async):
-    monkeypatch.setattr("replog.client.retry.RESPONSE_TIMEOUT_S", 3600)
-    monkeypatch.setattr("replog.client.connections.WRITE_TIMEOUT_S", 3600)
+    monkeypatch.setattr("replog.client.retries.retry.RESPONSE_TIMEOUT_S", 3600)
+    monkeypatch.setattr("replog.client.network.connections.WRITE_TIMEOUT_S", 3600)
     with ThreadPoolExecutor() as threads, socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(DEADLINE_S)
         url = f"https://127.0.0.1:{server.getsockname()[1]}"

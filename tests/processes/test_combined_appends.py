@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 
 from replog import AsyncClient, NotAllowedError, RateLimitedError
-from replog.client import combining
+from replog.client.network import combining
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.previous_release import PREVIOUS_VERSION, MixedCluster
@@ -169,7 +169,7 @@ async def append_through_fault(client, inject_fault):
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "hung"])
 async def test_no_append_fails_or_is_stored_twice_in_a_failover(tmp_path, monkeypatch, fault):
     # With this timeout, the test ends only if the shared requests leave a hung master early.
-    monkeypatch.setattr("replog.client.retry.RESPONSE_TIMEOUT_S", 3600)
+    monkeypatch.setattr("replog.client.retries.retry.RESPONSE_TIMEOUT_S", 3600)
     with JoinedCluster(tmp_path) as cluster:
         token = cluster.admin["REPLOG_TOKEN"]
         client = AsyncClient(

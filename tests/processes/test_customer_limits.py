@@ -211,7 +211,7 @@ LINES = ["x" * (LIMIT + 300), *"abcdefghijklmn"]
 @pytest.fixture
 def acme(cluster, monkeypatch):
     """A customer whose budget is refilled only after four refusals, which take at least 0.9 s."""
-    monkeypatch.setattr("replog.client.backoff.RATE_LIMIT_PAUSE_S_MAX", 0.3)
+    monkeypatch.setattr("replog.client.retries.backoff.RATE_LIMIT_PAUSE_S_MAX", 0.3)
     monkeypatch.setattr("replog.outbox.relay.RATE_LIMIT_PAUSE_S_MAX", 0.3)
     customer, clock = Customer(cluster), cluster.directory / "clock"
     before = customer.metric(counter := 'requests_total{outcome="rate-limited"}')
@@ -252,7 +252,7 @@ def test_append_command_waits_also_for_its_first_batch(acme):
 
 @pytest.mark.slow
 def test_append_survives_the_loss_of_its_only_known_node_during_the_wait(cluster, monkeypatch):
-    monkeypatch.setattr("replog.client.backoff.RATE_LIMIT_PAUSE_S_MAX", 0.01)
+    monkeypatch.setattr("replog.client.retries.backoff.RATE_LIMIT_PAUSE_S_MAX", 0.01)
     acme = Customer(cluster)
     acme.append(10 * LIMIT)
 

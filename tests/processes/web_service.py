@@ -11,7 +11,7 @@ from fastapi import FastAPI, Request
 from fastapi.responses import StreamingResponse
 
 from replog import AsyncClient, Client
-from replog.client import connections
+from replog.client.network import connections
 
 gc.disable()
 connections.UNUSED_STREAM_CHECK_S = 0.2

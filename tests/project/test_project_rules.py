@@ -35,7 +35,7 @@ def test_pure_modules_import_only_pure_modules():
         for path in pure
         for module in set(imports_of(path)) - PURE_MAY_IMPORT - _pure_modules()
     }
-    uuid_for_its_type_only = ("replog.client.arguments", "uuid")
+    uuid_for_its_type_only = ("replog.client.arguments.values", "uuid")
     assert impure == {uuid_for_its_type_only}
     assert [name_of(path) for path in pure if CLOCK.search(path.read_text())] == []
 

@@ -15,10 +15,11 @@ from math import inf
 
 import msgspec
 
-from replog.client.arguments import Json, message_to_text
+from replog.client.arguments.topics import validate_topic
+from replog.client.arguments.values import Json, message_to_text
 from replog.client.errors import ClientError, ClosedError, InDoubtError, NotSentError, TooLargeError
 from replog.client.results import Appended, AppendedMany
-from replog.client.wire import OutgoingEntry, validate_topic
+from replog.client.wire import OutgoingEntry
 
 QUEUED_OVERHEAD_BYTES = 100
 """The approximate memory that a queued message needs in addition to its own bytes."""

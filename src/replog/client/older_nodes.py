@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 
-from replog.client.arguments import bad_parameter
+from replog.client.arguments.values import bad_parameter
 from replog.client.errors import Problem, RequestError
 from replog.client.wire import NodeRequest
 

@@ -1,6 +1,6 @@
 """The interface through which the client's logic reaches the network, the clock and randomness.
 
-PURE. `connections.py` implements it.
+PURE. `network/connections.py` implements it.
 """
 
 from __future__ import annotations

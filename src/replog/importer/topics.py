@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from replog.client.wire import validate_topic
+from replog.client.arguments.topics import validate_topic
 from replog.importer.fields import decode_fields, field_text
 
 _PLACEHOLDER: Final = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")

@@ -24,7 +24,7 @@ def curl_credentials(endpoints: Endpoints, url: str) -> list[str]:
 
 def needs_inline_ca(endpoints: Endpoints, url: str) -> bool:
     """Return whether REPLOG_CA contains the certificates for `url`. curl can only read a file."""
-    from replog.client.connections import INLINE_CA_PREFIX
+    from replog.client.network.connections import INLINE_CA_PREFIX
 
     ca = endpoints.ca or os.environ.get("REPLOG_CA", "")
     return url.startswith("https:") and ca.startswith(INLINE_CA_PREFIX)

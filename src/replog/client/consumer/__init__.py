@@ -4,7 +4,6 @@ session   the main loop, the workers and the attempts at an entry; start here
 options   validates the arguments
 lease     acquires, renews and releases the lease, and commits the offset
 progress  tracks the offset and the failed entries between commits
-checkpoints  the offsets that `after` returns
 source    reads the entries, and resolves start positions
 runtime   threads for `Client`, and tasks for `AsyncClient`
 """

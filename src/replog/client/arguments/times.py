@@ -6,7 +6,7 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from typing import TypeAlias
 
-from replog.client.arguments import to_plain_str
+from replog.client.arguments.values import to_plain_str
 from replog.durations import parse_period
 
 TimeArgument: TypeAlias = str | date | timedelta

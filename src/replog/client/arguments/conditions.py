@@ -12,7 +12,9 @@ from collections.abc import Mapping
 from inspect import currentframe
 from itertools import takewhile
 
-from replog.client.arguments import bad_parameter, to_plain_str
+from replog.client.arguments.query import QUERY_BYTES_MAX, encode_conditions
+from replog.client.arguments.topics import validate_topic
+from replog.client.arguments.values import bad_parameter, to_plain_str
 from replog.client.errors import CursorWarning, InvalidParameterError
 from replog.client.results import (
     CHECKPOINT_PATTERN,
@@ -22,7 +24,6 @@ from replog.client.results import (
     is_id_or_cursor,
     parse_cursor,
 )
-from replog.client.wire import QUERY_BYTES_MAX, encode_conditions, validate_topic
 
 
 def validate_expect(expect: Expect | None) -> Expect | None:
@@ -70,5 +71,5 @@ def resolve_last_id(value: IdOrCursor, name: str) -> IdOrCursor:
 def _caller_stack_level() -> int:
     """Return the `stacklevel` at which the calling function finds the user's code."""
     frames = traceback.walk_stack(currentframe())
-    packages = (frame.f_globals.get("__name__", "").rpartition(".")[0] for frame, _ in frames)
-    return len(list(takewhile("replog.client".__eq__, packages)))
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in frames)
+    return len(list(takewhile(lambda module: module.startswith("replog.client."), modules)))

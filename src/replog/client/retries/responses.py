@@ -13,6 +13,7 @@ from urllib.parse import urljoin
 
 import msgspec
 
+from replog.client.arguments.urls import normalize_url
 from replog.client.errors import (
     ClientError,
     LogFoundElsewhereError,
@@ -28,7 +29,6 @@ from replog.client.errors import (
     error_from_problem,
 )
 from replog.client.older_nodes import outdated_node_error
-from replog.client.urls import normalize_url
 from replog.client.wire import PROBLEM_JSON, NodeRequest, NodeResponse, TransportFailure
 
 RETRYABLE_PROXY_STATUSES = frozenset({408, 425, 429})

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Generic, TypeVar
 
-from replog.client.backoff import BACKOFF_S_MAX, RetryBudget, always_waiting
 from replog.client.errors import (
     ClientError,
     ClosedError,
@@ -29,10 +28,12 @@ from replog.client.errors import (
     UnreachableError,
     other_log_error,
 )
-from replog.client.lost_nodes import find_replacement
-from replog.client.node_pool import NodePool
 from replog.client.older_nodes import OutdatedNodeError
-from replog.client.responses import (
+from replog.client.results import NodeStatus
+from replog.client.retries.backoff import BACKOFF_S_MAX, RetryBudget, always_waiting
+from replog.client.retries.lost_nodes import find_replacement
+from replog.client.retries.node_pool import NodePool
+from replog.client.retries.responses import (
     NODE_SPECIFIC_ERRORS,
     PermanentFailure,
     RequestOutcome,
@@ -40,7 +41,6 @@ from replog.client.responses import (
     TryOtherNode,
     classify_response,
 )
-from replog.client.results import NodeStatus
 from replog.client.transport import Fetch, Transport
 from replog.client.wire import (
     HEALTH_REQUEST,

@@ -19,9 +19,9 @@ from replog.client.errors import (
     RequestError,
     UnknownIdError,
 )
-from replog.client.node_pool import id_scope
 from replog.client.results import Acks
-from replog.client.retry import Retrier
+from replog.client.retries.node_pool import id_scope
+from replog.client.retries.retry import Retrier
 from replog.client.wire import (
     RESPONSE_TIMEOUT_S,
     AppendParameters,

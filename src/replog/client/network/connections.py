@@ -33,13 +33,14 @@ from urllib.parse import unquote, urlsplit
 
 import httpx2
 
-from replog.client.arguments import to_plain_str
+from replog.client.arguments.urls import normalize_urls, split_urls
+from replog.client.arguments.values import to_plain_str
 from replog.client.background import call_later, caller_activity, start_task
-from replog.client.combining import Combiner, can_combine
 from replog.client.errors import ClientError, ClosedError, FailureKind
-from replog.client.http_logs import suppress_http_logs
-from replog.client.http_pools import ConnectionPool, StaleConnectionError
-from replog.client.httpx_transports import (
+from replog.client.network.combining import Combiner, can_combine
+from replog.client.network.http_logs import suppress_http_logs
+from replog.client.network.http_pools import ConnectionPool, StaleConnectionError
+from replog.client.network.httpx_transports import (
     CHUNK_BYTES,
     IS_ENDLESS,
     AsyncioSender,
@@ -48,8 +49,7 @@ from replog.client.httpx_transports import (
     HttpResponse,
     HttpSender,
 )
-from replog.client.signals import reraise_if_from_signal_handler
-from replog.client.urls import normalize_urls, split_urls
+from replog.client.network.signals import reraise_if_from_signal_handler
 from replog.client.wire import NodeRequest, NodeResponse, TransportFailure
 
 WRITE_TIMEOUT_S = 30.0

@@ -9,7 +9,7 @@ import re
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
-from replog.client.arguments import to_plain_str
+from replog.client.arguments.values import to_plain_str
 
 DEFAULT_URL = "http://127.0.0.1:8000"
 

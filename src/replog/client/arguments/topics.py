@@ -1,12 +1,40 @@
-"""Convert the argument `topic` of a read or a consumer to a `TopicFilter`. PURE."""
+"""Validate the topic of an append, and convert that of a read or a consumer to a `TopicFilter`.
+
+PURE.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 
-from replog.client.arguments import validate_read_filter
-from replog.client.wire import TOPIC_BYTES_MAX, validate_topic
+from replog.client.arguments.values import to_plain_str, validate_read_filter
 from replog.topic_filter import TopicFilter, TopicPattern
+
+TOPIC_BYTES_MAX = 255
+_TOPIC_PATTERN = re.compile(r"[^\x00-\x1f\x7f-\x9f*\ud800-\udfff]+")
+
+
+def validate_topic(topic: object) -> str:
+    """Validate the topic of an append, and return it as a plain string.
+
+    Raises:
+        TypeError, ValueError: it is invalid, and would make the node refuse a whole batch.
+    """
+    if not isinstance(topic, str):
+        raise TypeError(f"a topic must be a str, got {topic!r}")
+    return _validate_topic_text(topic)
+
+
+@lru_cache(maxsize=10_000)  # A producer checks the same few topics again for each append.
+def _validate_topic_text(topic: str) -> str:
+    if _TOPIC_PATTERN.fullmatch(topic) is None or len(topic.encode()) > TOPIC_BYTES_MAX:
+        raise ValueError(
+            f"a topic must be 1 to {TOPIC_BYTES_MAX} bytes of UTF-8 without control characters or "
+            f"*, got {topic[:50]!r}"
+        )
+    return to_plain_str(topic)
 
 
 def to_topic_filter(topic: object) -> TopicFilter | None:

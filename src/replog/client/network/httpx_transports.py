@@ -22,7 +22,7 @@ from weakref import WeakSet
 import httpcore2
 import httpx2
 
-from replog.client.signals import reraise_if_from_signal_handler
+from replog.client.network.signals import reraise_if_from_signal_handler
 
 CHUNK_BYTES = 256 * 1024
 """The chunk size for large request bodies. Each chunk has its own write timeout, so that a slow

@@ -14,10 +14,10 @@ from functools import partial
 import httpx2
 
 from replog.client.background import run_blocking, start_task
-from replog.client.http_logs import suppress_http_logs
-from replog.client.httpx_transports import HttpSender
-from replog.client.signals import reraise_if_from_signal_handler
-from replog.client.timer_threads import start_timer, wake_unneeded_timers
+from replog.client.network.http_logs import suppress_http_logs
+from replog.client.network.httpx_transports import HttpSender
+from replog.client.network.signals import reraise_if_from_signal_handler
+from replog.client.network.timer_threads import start_timer, wake_unneeded_timers
 from replog.client.wire import OVERDUE_S, Watch
 
 RECHECK_S = 0.15

@@ -10,7 +10,6 @@ from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from replog.client.backoff import RetryBudget
 from replog.client.errors import (
     ClientError,
     NotANodeError,
@@ -19,7 +18,7 @@ from replog.client.errors import (
     UnreachableError,
 )
 from replog.client.older_nodes import OutdatedNodeError
-from replog.client.pagination import (
+from replog.client.reading.pagination import (
     NO_SEARCH,
     EntryPages,
     ReadRange,
@@ -29,7 +28,6 @@ from replog.client.pagination import (
     read_pages,
     trimmed_error,
 )
-from replog.client.responses import RetryLater, TryOtherNode, classify_response
 from replog.client.results import (
     LOG_ID_PREFIX_DIGITS,
     Entry,
@@ -38,7 +36,9 @@ from replog.client.results import (
     NodeStatus,
     parse_cursor,
 )
-from replog.client.retry import STATUS_LOG_FOUND_ELSEWHERE, Retrier, RoundFailures
+from replog.client.retries.backoff import RetryBudget
+from replog.client.retries.responses import RetryLater, TryOtherNode, classify_response
+from replog.client.retries.retry import STATUS_LOG_FOUND_ELSEWHERE, Retrier, RoundFailures
 from replog.client.transport import ByteStream, is_closed_locally
 from replog.client.wire import (
     HEALTH_REQUEST,

@@ -17,10 +17,15 @@ from functools import partial
 import httpx2
 
 from replog.client.background import call_later
-from replog.client.http_logs import suppress_http_logs
-from replog.client.httpx_transports import IDLE_TIMEOUT_S, READ_METHODS, HttpResponse, HttpSender
-from replog.client.signals import reraise_if_from_signal_handler
-from replog.client.watcher import Watcher
+from replog.client.network.http_logs import suppress_http_logs
+from replog.client.network.httpx_transports import (
+    IDLE_TIMEOUT_S,
+    READ_METHODS,
+    HttpResponse,
+    HttpSender,
+)
+from replog.client.network.signals import reraise_if_from_signal_handler
+from replog.client.network.watcher import Watcher
 from replog.client.wire import NodeRequest
 
 MAY_BE_STALE_AFTER_S = 0.5

@@ -16,7 +16,7 @@ from functools import partial
 from operator import attrgetter
 from typing import TypeAlias
 
-from replog.client.arguments import OPERATOR_CONDITION_PATTERN
+from replog.client.arguments.values import OPERATOR_CONDITION_PATTERN
 from replog.client.errors import (
     ClientError,
     Problem,
@@ -25,8 +25,7 @@ from replog.client.errors import (
     UnreachableError,
 )
 from replog.client.older_nodes import OutdatedNodeError
-from replog.client.read_ahead import STREAM_PAGES_MAX, ReadAhead
-from replog.client.responses import classify_response, parse_problem
+from replog.client.reading.read_ahead import STREAM_PAGES_MAX, ReadAhead
 from replog.client.results import (
     EntryPage,
     IdOrCursor,
@@ -34,7 +33,8 @@ from replog.client.results import (
     Topic,
     parse_cursor,
 )
-from replog.client.retry import Retrier
+from replog.client.retries.responses import classify_response, parse_problem
+from replog.client.retries.retry import Retrier
 from replog.client.transport import Fetch
 from replog.client.wire import (
     WITH_DETAILS,

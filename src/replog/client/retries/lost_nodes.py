@@ -2,7 +2,7 @@
 
 PURE. A node is lost if it ignores a probe on another connection, and a working master reports it
 missing too. Silence alone proves nothing: resending would then multiply the load on a busy cluster.
-`watcher.py` decides when to ask.
+`network/watcher.py` decides when to ask.
 
 A request waits for its ordinary timeout instead in these cases:
 
@@ -17,8 +17,8 @@ A request waits for its ordinary timeout instead in these cases:
 from __future__ import annotations
 
 from replog.client.errors import ClosedError, NotANodeError
-from replog.client.node_pool import LivenessCheck, NodePool
 from replog.client.results import NodeStatus
+from replog.client.retries.node_pool import LivenessCheck, NodePool
 from replog.client.transport import Transport
 from replog.client.wire import HEALTH_REQUEST, NodeRequest, NodeResponse, Request, decode_status
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 
+from replog.client.arguments.urls import normalize_url
 from replog.client.results import DEFAULT_KEY_WINDOW, NodeStatus
-from replog.client.urls import normalize_url
 
 LAST_APPEND_AGE_S_MAX = 60.0
 """How long a client's last append is taken as the end of the log."""

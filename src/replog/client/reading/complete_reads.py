@@ -10,11 +10,11 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
 
-from replog.client.consumer.checkpoints import parse_offset
+from replog.client.arguments.checkpoints import parse_offset
 from replog.client.errors import Problem, UnknownIdError
-from replog.client.pagination import EntryPages, fetch_page
+from replog.client.reading.pagination import EntryPages, fetch_page
 from replog.client.results import format_cursor, parse_cursor
-from replog.client.retry import Retrier
+from replog.client.retries.retry import Retrier
 from replog.client.wire import (
     ConsistencyRequirement,
     NodeResponse,

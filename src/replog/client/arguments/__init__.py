@@ -1,0 +1,10 @@
+"""Validate and convert the caller's arguments, before any request is sent.
+
+values       messages, keys, names and search terms
+topics       the topic of an append, and the topic filter of a read
+conditions   `expect` and `min_id`
+checkpoints  the offsets that `after` gives
+times        times and ages
+urls         node URLs
+query        the size limit of a query string, and how conditions are written in it
+"""

@@ -1,0 +1,7 @@
+"""Fetch the pages of entries for `read`, `follow` and `consume`.
+
+pagination      reads the log in pages; start here
+read_ahead      streams the pages of a long read
+subscriptions   follows the log
+complete_reads  reads with `after`, which miss no entry
+"""
