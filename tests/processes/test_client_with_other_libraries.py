@@ -1,7 +1,7 @@
 """The clients under tracers, mocks and green threads, against a node with TLS and tokens.
 
 These libraries patch the whole process, so each program runs in its own. VCR.py is covered by
-tests/client/test_cassettes.py.
+tests/client/network/test_cassettes.py.
 """
 
 import subprocess
