@@ -3,37 +3,51 @@
 The nodes are fakes, so that each test decides when they are ready, hang or stop.
 """
 
+import re
+import ssl
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler
 
 import pytest
 
-from tests.deploy.proxies import documented_proxy
+from replog.testing import free_ports
+from tests.deploy.proxies import (
+    HAPROXY,
+    NGINX,
+    PAGE,
+    documented_proxy,
+    proxy_params,
+    with_site_lines,
+)
+from tests.support.certificates import Authority
 from tests.support.cluster import call
 from tests.support.quiet_server import QuietServer
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
 
-pytestmark = needs("nginx", "caddy", "openssl")
+pytestmark = needs("openssl")
+
+NO_RESPONSE = 0
+"""The status of a node that reads a request and then closes the connection."""
 
 
 class _Handler(BaseHTTPRequestHandler):
     def _answer(self):
         node = self.server
-        node.is_running.wait()
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        if self.path in ("/readyz", "/livez"):
-            status = 200 if node.is_ready or self.path == "/livez" else 503
+        if self.path == "/readyz":
+            status = 200 if node.is_ready else 503
         else:
             node.requests.append((self.command, self.path, body))
             status = node.status
+        if status == NO_RESPONSE:
+            return
         self.send_response(status)
         self.send_header("Content-Length", "0")
-        self.send_header("From-Node", "yes")
         self.end_headers()
 
-    do_GET = do_HEAD = do_POST = _answer  # noqa: N815
+    do_GET = do_POST = _answer  # noqa: N815
 
     def log_message(self, *_):
         pass
@@ -42,15 +56,24 @@ class _Handler(BaseHTTPRequestHandler):
 class ScriptedNode(QuietServer):
     """Records every request except probes, and answers it with `status`."""
 
-    def __init__(self, *, is_ready):
+    def __init__(self):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
-        self.is_ready = is_ready
-        self.status = 200 if is_ready else 503
+        self.is_ready = True
+        self.tls = None
+        self.status = 200
         self.requests = []
         self.is_running = threading.Event()
         self.is_running.set()
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
+
+    def finish_request(self, request, client_address):
+        self.is_running.wait()
+        with suppress(OSError):  # A proxy may reject the certificate, or reset a health check.
+            if self.tls:
+                request = self.tls.wrap_socket(request, server_side=True)
+            with request:
+                super().finish_request(request, client_address)
 
     def stop(self):
         self.is_running.set()
@@ -59,76 +82,130 @@ class ScriptedNode(QuietServer):
 
 
 @pytest.fixture
-def are_ready():
-    return True
-
-
-@pytest.fixture
-def nodes(are_ready):
+def nodes():
     with ExitStack() as stack:
-        nodes = [ScriptedNode(is_ready=are_ready) for _ in range(3)]
+        nodes = [ScriptedNode() for _ in range(3)]
         for node in nodes:
             stack.callback(node.stop)
         yield nodes
 
 
-@pytest.fixture(params=["nginx", "caddy"])
-def send(request, nodes, tmp_path):
-    urls = [node.url for node in nodes]
-    with documented_proxy(request.param, urls, None, tmp_path) as (url, tls):
-        yield lambda method, path, body=None: call(method, url + path, body=body, tls=tls)
+@pytest.fixture
+def start_proxy(nodes, tmp_path):
+    """Return a function that starts a proxy, and returns a function that posts through it."""
+    with ExitStack() as stack:
 
+        def start(name, recipe=None, nodes_ca=None):
+            urls = [node.url for node in nodes]
+            proxy = documented_proxy(name, urls, nodes_ca, tmp_path / name, recipe)
+            url, tls = stack.enter_context(proxy)
+            return lambda path, body="{}": call("POST", url + path, body=body, tls=tls).status_code
 
-only_nginx = pytest.mark.parametrize("send", ["nginx"], indirect=True)
+        yield start
 
 
 def requests_at(nodes):
     return [request for node in nodes for request in node.requests]
 
 
-def test_request_just_after_a_node_has_stopped_arrives_once_and_unchanged(send, nodes):
+def serve_tls(nodes, directory, name):
+    """Give the nodes a certificate for `name`, and return the file of its authority."""
+    authority = Authority(directory)
+    authority.certify(name)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(directory / "cert.pem", directory / "key.pem")
+    for node in nodes:
+        node.tls = context
+    return authority.file
+
+
+def wait_until_appends_succeed(post):
+    wait_until(lambda: all(post("/logs") == 200 for _ in range(6)), "six appends in a row succeed")
+
+
+@pytest.mark.parametrize("name", proxy_params("haproxy", "nginx"))
+@pytest.mark.parametrize("size", [2, 100_000])
+def test_request_just_after_a_node_has_stopped_arrives_once_and_unchanged(
+    name, size, start_proxy, nodes
+):
+    post, body = start_proxy(name), b"x" * size
     nodes[0].stop()
     paths = ["/logs?topic=a%26b", "/ingest/a%20b/v1/logs?split=c"] * 3
-    assert [send("POST", path, "{}").status_code for path in paths] == [200] * 6
-    assert sorted(requests_at(nodes)) == sorted(("POST", path, b"{}") for path in paths)
+    assert [post(path, body) for path in paths] == [200] * 6
+    assert sorted(requests_at(nodes)) == sorted(("POST", path, body) for path in paths)
 
 
-def test_node_that_is_not_ready_gets_no_requests(send, nodes):
+@pytest.mark.parametrize("name", proxy_params("haproxy", "caddy"))
+def test_node_that_is_not_ready_gets_no_requests(name, start_proxy, nodes):
     nodes[0].is_ready, nodes[0].status = False, 503
-    wait_until(
-        lambda: all(send("POST", "/logs", "{}").is_success for _ in range(6)),
-        "six appends in a row avoid the node",
-    )
+    wait_until_appends_succeed(start_proxy(name))
 
 
-@pytest.mark.parametrize("are_ready", [False])
-def test_nodes_answer_for_themselves_while_none_is_ready(send, nodes):
-    for request in ("POST", "/ingest/a", "{}"), ("POST", "/logs", "{}"), ("GET", "/logs"):
-        response = send(*request)
-        assert (response.status_code, "From-Node" in response.headers) == (503, True)
-    assert sorted(body for _, _, body in requests_at(nodes)) == [b"", b"{}", b"{}"]
-
-
-def test_status_lets_senders_retry_while_all_nodes_are_down(send, nodes):
+@pytest.mark.parametrize("name", proxy_params())
+def test_status_lets_senders_retry_while_all_nodes_are_down(name, start_proxy, nodes):
+    post = start_proxy(name)
     for node in nodes:
         node.stop()
     # OpenTelemetry exporters drop their batch after a 500.
-    assert send("POST", "/ingest/a", "{}").status_code in (502, 503)
+    assert post("/ingest/a") in (502, 503)
 
 
-@only_nginx
-@pytest.mark.parametrize(("path", "attempts"), [("/ingest/a", 2), ("/logs", 1)])
-def test_nginx_repeats_only_ingestion_and_only_once(send, nodes, path, attempts):
+@pytest.mark.parametrize("name", proxy_params())
+@pytest.mark.parametrize(("status", "expected"), [(503, 503), (NO_RESPONSE, 502)])
+def test_failed_append_is_not_repeated(name, status, expected, start_proxy, nodes):
     for node in nodes:
-        node.status = 503
-    assert send("POST", path, "{}").status_code == 503
-    assert requests_at(nodes) == [("POST", path, b"{}")] * attempts
+        node.status = status
+    assert start_proxy(name)("/logs") == expected
+    assert requests_at(nodes) == [("POST", "/logs", b"{}")]
 
 
-@only_nginx
-def test_nginx_does_not_repeat_a_request_at_a_hung_node(send, nodes):
-    _, refusing, hung = nodes  # The first node has had its turn when the proxy started.
-    refusing.status = 503
-    hung.is_running.clear()
-    assert send("POST", "/ingest/a", "{}").status_code == 200
-    assert [len(node.requests) for node in nodes] == [1, 1, 0]
+@needs("haproxy")
+@pytest.mark.parametrize("status", [503, NO_RESPONSE])
+@pytest.mark.parametrize(
+    ("size", "settings", "attempts"),
+    [(14_500, "", 3), (17_000, "", 1), (100_000, "", 1), (100_000, "tune.bufsize 131072", 3)],
+)
+def test_haproxy_repeats_ingestion_at_other_nodes_if_it_fits_the_buffer(
+    *, status, size, settings, attempts, start_proxy, nodes
+):
+    for node in nodes:
+        node.status = status
+    post, body = start_proxy("haproxy", f"global\n{settings}\n{HAPROXY}"), b"x" * size
+    assert post("/ingest/a", body) in (502, 503)
+    assert requests_at(nodes) == [("POST", "/ingest/a", body)] * attempts
+    assert max(len(node.requests) for node in nodes) == 1
+
+
+@pytest.mark.parametrize("name", proxy_params())
+@pytest.mark.parametrize("mistake", [None, "name", "authority"])
+def test_only_a_node_with_the_right_certificate_gets_requests(
+    name, mistake, start_proxy, nodes, tmp_path
+):
+    names = "DNS:other.example" if mistake == "name" else "DNS:localhost,IP:127.0.0.1"
+    nodes_ca = serve_tls(nodes, tmp_path / "nodes", names)
+    if mistake == "authority":
+        nodes_ca = Authority(tmp_path / "other").file
+    assert start_proxy(name, nodes_ca=nodes_ca)("/logs") in ((502, 503) if mistake else (200,))
+    assert len(requests_at(nodes)) == (0 if mistake else 1)
+
+
+@pytest.mark.slow
+@needs("nginx")
+def test_nginx_skips_a_node_that_hangs_in_the_tls_handshake(start_proxy, nodes, tmp_path):
+    post = start_proxy("nginx", nodes_ca=serve_tls(nodes, tmp_path / "nodes", "DNS:localhost"))
+    nodes[0].is_running.clear()  # nginx begins with the first server.
+    assert post("/logs") == 200
+    assert [len(node.requests) for node in nodes] == [0, 1, 0]
+
+
+@needs("haproxy", "nginx")
+def test_nginx_gets_retries_and_health_checks_by_passing_to_haproxy(start_proxy, nodes):
+    page = PAGE.replace("8080", str(free_ports(1)[0]))
+    bind, proxy_pass = re.findall(r"`((?:bind|proxy_pass) .*?)`", page)
+    start_proxy("haproxy", with_site_lines("haproxy", bind))
+    post = start_proxy("nginx", re.sub(r"proxy_pass .*", proxy_pass, NGINX))
+    nodes[0].status = 503
+    assert [post("/ingest/a") for _ in nodes] == [200] * 3
+    assert nodes[0].requests
+    nodes[0].is_ready = False
+    wait_until_appends_succeed(post)
