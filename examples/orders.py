@@ -90,6 +90,8 @@ def record(client: Client, name: str | None, event: str, product: str | None = N
     Without a `name`, the order gets one that has never been used.
     """
     topic = name or f"order-{uuid4()}"
+    if topic.endswith("*") or (product or "").endswith("*"):
+        sys.exit("a name must not end in *, because that would read many topics")
     while True:
         order = load_order(client, topic)
         if name and order.state == "new":

@@ -78,6 +78,18 @@ def test_guide_prints_the_documented_output_each_time(tmp_path, http):
             assert matches_documented(output, documented), output
 
 
+def test_name_from_a_caller_cannot_select_other_accounts_in_the_guide(tmp_path):
+    with ProcessCluster(tmp_path, secondaries=0) as cluster:
+        program = {}
+        exec(snippets_of(GUIDE)[0].replace(LOCAL_URLS, cluster.start_all().urls[0]), program)
+        with program["client"]:
+            # Only a read that includes account-7 would find this command, and return "booked".
+            for name in ("account-8&topic=account-7", "account-8,account-7", "account-%2A"):
+                assert program["book"](name, "c2", -80) == "refused"
+            with pytest.raises(ValueError, match="other accounts"):
+                program["book"]("account-*", "c2", -80)
+
+
 def test_read_model_of_the_guide_resumes_from_a_file_and_from_its_variable(tmp_path):
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         cluster.start_all()
