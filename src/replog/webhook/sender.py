@@ -11,7 +11,7 @@ import ssl
 import threading
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
@@ -94,10 +94,10 @@ def _create_tls_context() -> ssl.SSLContext:
 
 
 def _describe_failure(error: BaseException) -> str:
-    """Describe why a request failed, in words that contain no part of the URL.
+    """Describe why a request failed, in words that contain no part of the URL or the headers.
 
     The result is stored in the log. The libraries' own messages can quote the host name, or a
-    response that echoes the path, and either may be the webhook's secret.
+    response that echoes the request, and either may contain a secret.
     """
     is_protocol_error = isinstance(error, httpcore2.ProtocolError)
     while True:  # The innermost error has the cause, and the outer ones are vague.
@@ -156,12 +156,16 @@ class WebhookSender:
 
     Args:
         keys: each key adds a signature, so that a receiver can rotate its secret.
+        headers: the result of `load_headers`. It may replace the user agent and the content type.
 
     Raises:
-        ValueError: the URL is invalid, or the CA certificates for it cannot be read.
+        ValueError: the URL is invalid, its credentials conflict with `headers`, or the CA
+            certificates for it cannot be read.
     """
 
-    def __init__(self, url: str, keys: Sequence[bytes]) -> None:
+    def __init__(
+        self, url: str, keys: Sequence[bytes], headers: Mapping[str, str] | None = None
+    ) -> None:
         parts = _parse_url(url)
         self._url = httpcore2.URL(
             scheme=parts.raw_scheme, host=parts.raw_host, port=parts.port, target=parts.raw_path
@@ -170,12 +174,17 @@ class WebhookSender:
             "host": parts.netloc.decode(),
             "user-agent": f"replog/{replog.__version__}",
             "content-type": "application/json",
+            **(headers or {}),
         }
         if parts.userinfo:
+            if "authorization" in self._fixed_headers:
+                raise ValueError(
+                    "give either credentials in the URL of --post, or an Authorization header"
+                )
             credentials = b64encode(f"{parts.username}:{parts.password}".encode()).decode()
             self._fixed_headers["authorization"] = f"Basic {credentials}"
         self._keys = keys
-        # The pool ignores proxy variables.
+        # The pool ignores proxy variables and redirects, so no other host gets the headers.
         self._http = httpcore2.AsyncConnectionPool(
             ssl_context=_create_tls_context() if parts.scheme == "https" else None,
             max_connections=None,
