@@ -70,6 +70,27 @@ def test_refusal_is_reported_once_with_its_topic(master, refused, caplog, reques
     assert logged_warnings(caplog) == [("pay", status)]
 
 
+@pytest.mark.parametrize("size", [0, 100_000], ids=["fast path", "ASGI"])
+@pytest.mark.parametrize(
+    ("combined", "reason", "reports"),
+    [
+        ("1", RefusalReason.KEY_REUSED, 0),
+        ("0", RefusalReason.KEY_REUSED, 1),
+        ("1", RefusalReason.DISK_FULL, 1),
+    ],
+)
+def test_refused_batch_is_reported_unless_its_appends_are_resent_alone(
+    master, refused, *, combined, reason, reports, size
+):
+    master.node.refusal = Refused(reason, "It is refused.")
+    body = b'[{"message":"x","key":"a"},{"message":"y","key":"b"}]'.ljust(size)
+    response = master.request("POST", "/logs", body, JSON | {"Replog-Combined": combined})
+    assert (response.problem()["type"], len(listed(refused))) == (
+        f"/problems/{reason.value}",
+        reports,
+    )
+
+
 def test_refusal_by_the_server_itself_is_reported(master, refused, caplog):
     headers = JSON | {"Transfer-Encoding": "chunked"}
     with master.connect() as connection:

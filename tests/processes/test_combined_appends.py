@@ -1,6 +1,7 @@
 """`AsyncClient(combine_appends=True)` on clusters with TLS and tokens, and under faults."""
 
 import asyncio
+import json
 import random
 import signal
 from contextlib import suppress
@@ -8,8 +9,9 @@ from itertools import count
 
 import pytest
 
-from replog import AsyncClient, NotAllowedError, RateLimitedError
+from replog import AsyncClient, KeyReusedError, NotAllowedError, RateLimitedError
 from replog.client.network import combining
+from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.previous_release import PREVIOUS_VERSION, MixedCluster
@@ -70,6 +72,29 @@ async def messages_by_id(client, topic=None):
     return {entry.id: entry.message async for entry in client.read(topic=topic)}
 
 
+async def refusals_in_doctor(cluster, name):
+    report = await asyncio.to_thread(invoke, "doctor", "--json", env=cluster.admin)
+    texts = [finding["text"] for finding in json.loads(report.stdout)["findings"]]
+    return [text for text in texts if f"by {name})" in text]
+
+
+async def test_doctor_lists_only_the_refusals_that_reach_a_caller(cluster, connect):
+    async with connect("shop", "append") as client:
+        await client.append("paid", key="paid-1", topic="repeat")
+        *_, repeated, conflict = await gather(
+            [
+                *(client.append("new", topic="new") for _ in range(3)),
+                client.append("paid", key="paid-1", topic="repeat"),
+                client.append("other", key="paid-1", topic="conflict"),
+            ]
+        )
+        assert (repeated.is_replayed, type(conflict)) == (True, KeyReusedError)
+        with pytest.raises(KeyReusedError):
+            await client.append_many(["a", "b"], keys=["paid-1", "paid-2"], topic="batch")
+    refusals = await refusals_in_doctor(cluster, "shop")
+    assert sorted(text.split('"')[1] for text in refusals) == ["batch", "conflict"]
+
+
 async def test_limited_token_is_refused_only_the_append_to_another_topic(connect):
     topics = ["acme/1", "acme/2", "acme/3", "globex/1"]
     async with connect("acme", "read:acme/,append:acme/") as client:
@@ -95,13 +120,16 @@ async def test_combined_appends_count_towards_the_append_limit(connect):
     assert set(stored.values()).isdisjoint("abcd")
 
 
-async def test_appends_succeed_if_their_group_exceeds_the_batch_limit(connect, group_sizes):
+async def test_appends_succeed_if_their_group_exceeds_the_batch_limit(
+    cluster, connect, group_sizes
+):
     messages = [str(number) for number in range(BATCH_ENTRIES_MAX + 3)]
     async with connect("many", "read,append") as client:
         results = await gather(client.append(message, topic="many") for message in messages)
         stored = await messages_by_id(client, "many")
     assert stored == {result.id: message for result, message in zip(results, messages, strict=True)}
     assert max(group_sizes) > BATCH_ENTRIES_MAX
+    assert await refusals_in_doctor(cluster, "many") == []
 
 
 @pytest.mark.slow

@@ -24,6 +24,7 @@ class AppendRequest(AppendCommand, frozen=True, gc=False):
         is_batch: The request was a batch, even of one entry, and gets a batch response.
         is_ingested: The node has derived the keys from the request's content, and has checked the
             rate limit for the request as a whole.
+        is_combined: The client has combined independent appends into this batch.
         original: The batch as the client sent it, if encoding it again for the master could exceed
             a limit. A JSON message can double in size as a string, and conditions fill the query.
     """
@@ -31,6 +32,7 @@ class AppendRequest(AppendCommand, frozen=True, gc=False):
     timeout_s: float | None = None
     is_batch: bool = False
     is_ingested: bool = False
+    is_combined: bool = False
     original: EncodedBatch | None = None
 
 

@@ -17,7 +17,7 @@ from replog.http.routes.append.decoding import (
     decode_batch,
     decode_single,
 )
-from replog.http.routes.append.options import RETRY_AFTER_ID_HEADER, parse_options
+from replog.http.routes.append.options import IS_COMBINED, RETRY_AFTER_ID_HEADER, parse_options
 from replog.http.routes.append.validation import validate_batch, validate_single
 
 
@@ -39,6 +39,8 @@ def parse_append(
             it.
     """
     request = _decode_and_validate(body, kind, query, headers, limits)
+    if IS_COMBINED in headers:
+        request = replace(request, is_combined=True)
     if headers and (after_id := RETRY_AFTER_ID_HEADER.parse_header(headers)) is not None:
         if not request.keys:
             raise RETRY_AFTER_ID_HEADER.invalid_error("requires an idempotency key.")
