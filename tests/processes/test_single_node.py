@@ -13,7 +13,7 @@ from replog.testing import free_ports
 from tests.cli.runner import invoke
 from tests.support.cluster import replog
 from tests.support.joined_cluster import JoinedNode
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 
 
 def join(node, *options):
@@ -27,7 +27,7 @@ def run(*arguments, settings=None):
     return done.stdout
 
 
-def test_single_node_grows_and_its_secret_then_starts_no_second_log(tmp_path, monkeypatch):
+def test_single_node_grows_and_its_secret_cannot_then_split_the_log(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     a, b, c = (JoinedNode(str(port), tmp_path, port) for port in free_ports(3))
     assert invoke("init", a.url).stderr.count("no failover") == 1
@@ -44,12 +44,19 @@ def test_single_node_grows_and_its_secret_then_starts_no_second_log(tmp_path, mo
         assert "WARNING" not in a.log_path.read_text()
         assert join(a).exit_code == 0, "the command can be repeated while the node runs"
 
+        c.end(signal.SIGKILL)
         a.end(signal.SIGTERM)
         a.start("--failover", "on", "--secondary", b.url, "--secondary", c.url)
+        run("tokens", "--config", a.config)  # This command waits for a node that is starting.
+        assert run("append", "on two nodes", settings=admin) == "2\n"
+        waiting = replog("status", "--wait", "--config", a.config, "--timeout", "0")
+        assert waiting.returncode != 0
+        assert "failover is not active" in waiting.stderr
+        c.start()
         admin["REPLOG_URL"] = f"{a.url},{b.url},{c.url}"
         run("status", "--wait", settings=admin)
         a.end(signal.SIGKILL)
-        assert run("append", "without the first node", settings=admin) == "2\n"
+        assert run("append", "without the first node", settings=admin) == "3\n"
 
         b.end(signal.SIGKILL)  # One survivor is enough, although it cannot be the master.
         shutil.rmtree(a.directory)
@@ -57,6 +64,15 @@ def test_single_node_grows_and_its_secret_then_starts_no_second_log(tmp_path, mo
         refused = join(a)
         assert (refused.exit_code, a.directory.exists()) == (ExitCode.ENVIRONMENT, False)
         assert "add --new" in refused.stderr
+
+        c.end(signal.SIGKILL)  # Now `join` cannot tell that the cluster has grown.
+        monkeypatch.setattr(running_cluster, "LISTEN_S", 0.01)
+        assert join(a).exit_code == 0
+        a.start()
+        c.start()
+        wait_until(lambda: "with --new" in a.log_path.read_text(), "the node names the mistake")
+        assert "token is unknown" in replog("append", "x", "--url", a.url, settings=admin).stderr
+        assert replog("doctor", settings=admin).returncode != 0
 
 
 def test_single_node_is_not_set_up_if_join_cannot_listen_for_other_nodes(tmp_path, monkeypatch):

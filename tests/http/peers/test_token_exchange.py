@@ -94,6 +94,18 @@ async def test_confirmed_revocation_is_applied_and_on_disk_at_every_node(network
         assert [*SharedTokens(tmp_path / name).records.values()] == [REVOKED]
 
 
+@pytest.mark.parametrize(
+    ("role", "members", "log_id"),
+    [(Role.MASTER, "b", "log"), (Role.MASTER, "abc", "restored"), (Role.SECONDARY, "b", None)],
+    ids=["left-alone", "restored", "empty"],
+)
+async def test_revocation_reaches_a_node_during_a_recovery(network, role, members, log_id):
+    vars(network["b"].node).update(role=role, members=members, log_id=log_id)
+    network["a"].exchange.merge([REVOKED])
+    await network["a"].exchange.exchange_with_all()
+    assert not network["b"].accepts_token
+
+
 async def test_node_applies_a_revocation_but_confirms_it_only_once_it_is_saved(
     network, monkeypatch
 ):
