@@ -19,8 +19,6 @@ from replog.client.errors import Problem
 from replog.outbox.database import DatabaseError, DatabaseUnavailableError, TableName
 from replog.outbox.limits import BatchLimits
 from replog.outbox.monitor import RelayMonitor
-from replog.outbox.postgres import PostgresDatabase
-from replog.outbox.postgres_url import parse_postgres_url
 from replog.outbox.relay import Relay, WriteConcernPendingError
 from replog.outbox.sqlite import SqliteDatabase
 from replog.outbox.table import BadRowError, OutboxTable
@@ -266,18 +264,11 @@ def test_undone_split_claims_neither_a_late_row_nor_the_rest_of_a_finished_batch
     assert table.read_claim() is None
 
 
-def connect(outbox, parameters=""):
-    name = TableName.parse(outbox.name)
-    if outbox.database.startswith("sqlite:"):
-        return closing(SqliteDatabase(outbox.database, name))
-    return closing(PostgresDatabase(parse_postgres_url(outbox.database + parameters), name))
-
-
-# PostgreSQL is not marked slow here, because SQLite would block these writes even without the lock.
-@pytest.mark.parametrize("outbox", ["sqlite", "postgres"], indirect=True)
+# No server is marked slow here, because SQLite would block these writes even without the lock.
+@pytest.mark.parametrize("outbox", ["sqlite", "postgres", "mysql"], indirect=True)
 def test_no_relay_changes_a_claim_while_another_has_the_lock(outbox, short_timeouts):
     outbox.insert("a", "b")
-    with connect(outbox) as first, connect(outbox) as second:
+    with outbox.connect_as_relay() as first, outbox.connect_as_relay() as second:
         table = OutboxTable(second, outbox.name)
         batch = table.claim(LIMITS)
         first.begin_exclusive(outbox.name)
@@ -289,12 +280,14 @@ def test_no_relay_changes_a_claim_while_another_has_the_lock(outbox, short_timeo
             with pytest.raises(DatabaseUnavailableError):
                 change()
             second.close()
+        first.commit()
+        assert table.claim(LIMITS) == batch
 
 
 @pytest.mark.parametrize("outbox", ["postgres"], indirect=True)
 def test_claim_is_durable_and_sees_earlier_claims_whatever_the_defaults(outbox):
     defaults = "?options=-csynchronous_commit=off -cdefault_transaction_isolation=serializable"
-    with connect(outbox, defaults) as database:
+    with outbox.connect_as_relay(defaults) as database:
         database.begin_exclusive(outbox.name)
         assert database.execute("SHOW synchronous_commit") == [("on",)]
         assert database.execute("SHOW transaction_isolation") == [("read committed",)]

@@ -7,6 +7,7 @@ import pytest
 pytestmark = pytest.mark.xdist_group("outbox")
 
 PUBLISH = "; CREATE PUBLICATION {table} FOR TABLE {table}"
+REFER = "CREATE TABLE {table}_notes (event bigint, FOREIGN KEY (event) REFERENCES {table} (id) %s)"
 ROW_ID = "INTEGER PRIMARY KEY"
 SERIAL = "bigserial PRIMARY KEY"
 AS_VIEW = "ALTER TABLE {table} RENAME TO {table}_rows; CREATE %s {table} AS %s FROM {table}_rows"
@@ -33,6 +34,14 @@ def sqlite(*values):
 
 def postgres(*values):
     return pytest.param("postgres", *values, marks=pytest.mark.slow)
+
+
+def mysql(*values):
+    return pytest.param("mysql", *values, marks=pytest.mark.slow)
+
+
+def modify(column):
+    return f"ALTER TABLE {{table}} MODIFY {column}"
 
 
 def change(outbox, script):
@@ -70,6 +79,14 @@ def assert_refused(result, cause):
         postgres(AS_VIEW % ("VIEW", "SELECT DISTINCT *"), "UPDATE"),
         postgres(AS_VIEW % ("VIEW", "SELECT id, topic, message, NULL AS batch"), "UPDATE"),
         postgres(AS_VIEW % ("MATERIALIZED VIEW", "SELECT *"), "UPDATE"),
+        mysql("ALTER TABLE {table} ENGINE=MyISAM", "ENGINE=InnoDB"),
+        *(mysql(AS_VIEW % ("VIEW", query), "view") for query in ("SELECT *", "SELECT DISTINCT *")),
+        *(mysql(modify(f"id {kind}"), "AUTO_INCREMENT") for kind in ("char(36)", "binary(16)")),
+        *(
+            mysql(modify(f"batch {kind}"), "varchar(32)")
+            for kind in ("int", "varchar(30)", "binary(32)", "enum('text')", "char(32) NOT NULL")
+        ),
+        mysql("ALTER TABLE {table} DROP PRIMARY KEY, ADD INDEX (id)", "PRIMARY KEY (id)"),
     ],
     indirect=["outbox"],
 )
@@ -100,6 +117,9 @@ def test_table_that_can_never_work_is_refused_by_init_and_at_startup(outbox, scr
         postgres(
             partitioned("serial") + PUBLISH + " WITH (publish_via_partition_root)", "identity"
         ),
+        mysql(modify("batch varchar(32) DEFAULT ''"), "column batch"),
+        mysql(modify("batch varchar(32) UNIQUE"), "column batch"),
+        mysql(REFER % "", "foreign key"),
     ],
     indirect=["outbox"],
 )
@@ -127,6 +147,7 @@ def test_table_that_fails_for_ordinary_rows_is_refused_by_init_and_reported_at_s
             + table("bigint PRIMARY KEY DEFAULT nextval('{table}_ids')"),
             "out of order",
         ),
+        mysql(modify("id bigint"), "not generated"),
     ],
     indirect=["outbox"],
 )
@@ -155,6 +176,12 @@ def test_init_warns_of_a_table_that_works_with_a_risk(outbox, script, cause):
         postgres(partitioned(SERIAL) + PUBLISH),
         postgres(partitioned("serial") + PUBLISH + "; ALTER TABLE {table}_1 REPLICA IDENTITY FULL"),
         postgres(AS_VIEW % ("VIEW", "SELECT *")),
+        mysql(modify("id int unsigned AUTO_INCREMENT")),
+        mysql(modify("batch char(40) INVISIBLE")),
+        mysql("ALTER TABLE {table} CHANGE id ID serial, CHANGE batch Batch varchar(191)"),
+        mysql("ALTER TABLE {table} CONVERT TO CHARACTER SET binary"),
+        mysql("ALTER TABLE {table} PARTITION BY HASH (id) PARTITIONS 2"),
+        mysql(REFER % "ON DELETE CASCADE"),
     ],
     indirect=["outbox"],
 )
