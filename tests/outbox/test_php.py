@@ -1,0 +1,165 @@
+"""The PHP publisher and webhook receiver of the outbox recipes."""
+
+import base64
+import json
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime, timedelta
+
+import httpx2
+import pytest
+from standardwebhooks import Webhook
+
+from replog.testing import free_ports
+from tests.outbox.guide import RECIPES, block_with
+from tests.support.cluster import clean_environment
+from tests.support.joined_cluster import JoinedCluster
+from tests.support.launching import launch
+from tests.support.mysql import PASSWORD, MysqlConnection
+from tests.support.tools import REQUIRE_TOOLS
+from tests.support.waiting import DEADLINE_S, wait_until
+
+pytestmark = pytest.mark.xdist_group("outbox")
+
+SECRET, OTHER_SECRET = (f"whsec_{base64.b64encode(byte * 32).decode()}" for byte in (b"a", b"b"))
+SETTINGS = {"MYSQL_PWD": PASSWORD, "REPLOG_WEBHOOK_SECRET": SECRET}
+OWN_TABLES = """
+CREATE TABLE orders (id int PRIMARY KEY, status text) CHARSET utf8mb4;
+CREATE TABLE history (id serial, order_id int, status text NOT NULL) CHARSET utf8mb4;
+INSERT INTO orders VALUES (17, 'new')
+"""
+
+
+class PhpApplication:
+    """The recipe's two programs, with one database for both."""
+
+    def __init__(self, server, directory):
+        self.database = server.create_database()
+        self._directory = directory
+        for statement in (block_with("ENGINE=InnoDB") + OWN_TABLES).split(";"):
+            self.execute(statement)
+        address = f"host=127.0.0.1;port={server.port};dbname={self.database.rpartition('/')[2]}"
+        for name, text in (("publish.php", "function set_status"), ("hook.php", "hash_hmac")):
+            (directory / name).write_text(re.sub(r"host=db;dbname=\w+", address, block_with(text)))
+
+    def execute(self, statement):
+        with MysqlConnection(self.database) as connection:
+            return connection.execute(statement).fetchall()
+
+    def history(self):
+        return [status for (status,) in self.execute("SELECT status FROM history ORDER BY id")]
+
+    def publish(self, statuses):
+        code = "require 'publish.php'; foreach (array_slice($argv, 1) as $status) "
+        command = ["php", "-r", code + "set_status($db, 17, $status);", *statuses]
+        subprocess.run(command, cwd=self._directory, env=clean_environment(SETTINGS), check=True)
+
+    @contextmanager
+    def receiver(self, secret=SECRET):
+        """Yield the URL of the webhook."""
+        address, log = f"127.0.0.1:{free_ports(1)[0]}", self._directory / "php.log"
+        command = ["php", "-d", "display_errors=1", "-S", address, "-t", self._directory]
+        environment = clean_environment(SETTINGS | {"REPLOG_WEBHOOK_SECRET": secret})
+        with log.open("w") as out, subprocess.Popen(command, env=environment, stderr=out) as php:
+            try:
+                wait_until(lambda: "started" in log.read_text(), "PHP is up", explain=log.read_text)
+                yield f"http://{address}/hook.php"
+            finally:
+                php.kill()
+
+
+@pytest.fixture
+def app(mysql, tmp_path):
+    if not shutil.which("php") or b"pdo_mysql" not in subprocess.check_output(["php", "-m"]):
+        assert not REQUIRE_TOOLS, "needs PHP"
+        pytest.skip("needs PHP (apt-get install php-cli php-mysql)")
+    return PhpApplication(mysql, tmp_path)
+
+
+def post(url, *, event_id="a", status="paid", secrets=(SECRET,), age_s=0):
+    event = {"event_id": event_id, "order": 17, "status": status}
+    body = json.dumps({"id": 1, "topic": "order-17", "message": json.dumps(event)})
+    time = datetime.now(UTC) - timedelta(seconds=age_s)
+    headers = {
+        "webhook-id": "id",
+        "webhook-timestamp": str(int(time.timestamp())),
+        "webhook-signature": " ".join(Webhook(key).sign("id", time, body) for key in secrets),
+    }
+    return httpx2.post(url, content=body, headers=headers, timeout=DEADLINE_S).status_code
+
+
+def test_receiver_accepts_only_a_recent_request_with_its_signature(app):
+    with app.receiver() as url:
+        assert post(url, secrets=[]) == post(url, secrets=[OTHER_SECRET]) == 401
+        assert post(url, age_s=600) == 401
+        assert app.history() == []
+        assert post(url, secrets=[OTHER_SECRET, SECRET]) == 204
+
+
+def test_receiver_without_a_secret_fails(app):
+    with app.receiver(secret="") as url:
+        assert post(url) == 500
+
+
+def test_receiver_drops_a_duplicate_but_not_the_retry_of_a_failure(app):
+    with app.receiver() as url:
+        assert post(url, status=None) == post(url, event_id=None) == 500
+        assert post(url) == post(url) == post(url, event_id="A", status="sent") == 204
+    assert app.history() == ["paid", "sent"]
+
+
+def test_events_take_effect_once_while_relay_database_and_master_are_killed(app, mysql, tmp_path):
+    output = tmp_path / "commands.log"
+    statuses = [f"café 😀 {number}" for number in range(90)]
+    with (
+        JoinedCluster(tmp_path) as cluster,
+        app.receiver() as hook,
+        ExitStack() as stack,
+    ):
+
+        def start(name):
+            command = re.search(rf"(?m)^    replog ({name} .*)", RECIPES)[1]
+            command = re.sub(r"mysql:\S+", app.database.replace(f":{PASSWORD}", ""), command)
+            arguments = shlex.split(re.sub(r"https:\S+", hook, command))
+            process = launch(arguments, clean_environment(SETTINGS | cluster.admin), output)
+            stack.callback(process.wait)
+            stack.callback(process.kill)
+            return process
+
+        def wait_for_history(count):
+            wait_until(
+                lambda: len(app.history()) >= count, "PHP has them", explain=output.read_text
+            )
+
+        cluster.wait_voting()
+        start("consume")
+        # The trigger holds the first batch between its append and its deletion during all kills.
+        app.execute(
+            "CREATE TRIGGER block BEFORE DELETE ON replog_outbox FOR EACH ROW "
+            "SIGNAL SQLSTATE '45000'"
+        )
+        app.publish(statuses[:30])
+        relay = start("outbox")
+        wait_for_history(1)
+        relay.kill()
+        start("outbox")
+        app.publish(statuses[30:60])
+        mysql.kill()
+        mysql.start()
+        cluster.current_master().end(signal.SIGKILL)
+        # A failover of the database to a replica that lags would repeat rows like this.
+        app.execute(
+            "INSERT INTO replog_outbox (topic, message) "
+            "SELECT topic, message FROM replog_outbox ORDER BY id LIMIT 5"
+        )
+        app.execute("DROP TRIGGER block")
+        app.publish(statuses[60:])
+        wait_for_history(len(statuses))
+        with cluster.client() as client:
+            stored = [one.json()["status"] for one in client.read(topic="order-17", level="master")]
+    assert stored == statuses[:60] + statuses[:5] + statuses[60:]
+    assert app.history() == statuses
