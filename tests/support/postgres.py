@@ -84,14 +84,14 @@ class PostgresServer:
     def _start(self):
         command = [self._programs / "postgres", "-D", "data", "-h", "127.0.0.1", "-F"]
         command += ["-p", str(self._port), "-k", self._socket_directory]
-        self._process = subprocess.Popen(command, stderr=subprocess.DEVNULL, **self._options)
+        self.process = subprocess.Popen(command, stderr=subprocess.DEVNULL, **self._options)
 
     def _wait_up(self):
         wait_until(lambda: psycopg.pq.PGconn.ping(self.url.encode()) == 0, "PostgreSQL is up")
 
     def _stop(self):
-        self._process.send_signal(signal.SIGQUIT)
-        self._process.wait()
+        self.process.send_signal(signal.SIGQUIT)
+        self.process.wait()
 
 
 @contextmanager
