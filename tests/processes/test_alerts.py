@@ -6,15 +6,10 @@ The rules come from deploy/alerts.yaml, with their durations shortened to second
 from __future__ import annotations
 
 import json
-import re
 import signal
-import subprocess
-import urllib.parse
-import urllib.request
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Self
 
 import pytest
 import yaml
@@ -26,84 +21,20 @@ from tests.project.source import ROOT
 from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, wait_live
 from tests.support.prerequisites import MOUNTS
+from tests.support.prometheus import RANGE, Prometheus, documented_config
 from tests.support.skips import require
 from tests.support.slow_disk import SlowDisk
 from tests.support.small_disk import SmallDisk, small_disk
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
 
-ALERTS = ROOT / "src/replog/deploy/alerts.yaml"
 DASHBOARD = ROOT / "src/replog/deploy/dashboard.json"
-DEPLOYMENT = ROOT / "docs/operations/deploy.md"
-RANGE = "5s"
-"""Replaces every range in the rules and queries."""
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.xdist_group("alerts"),  # all cases share one Prometheus
     needs("prometheus", "openssl"),
 ]
-
-
-class Prometheus:
-    """Scrapes nodes as docs/operations/deploy.md says, but twice a second."""
-
-    def __init__(self, directory: Path, jobs: Mapping[str, object]) -> None:
-        directory.mkdir()
-        [port] = free_ports(1)
-        self._api = f"http://{HOST}:{port}/api/v1"
-        rules = re.sub(r"for: \w+", "for: 1s", ALERTS.read_text())
-        (directory / "alerts.yaml").write_text(re.sub(r"\[\w+", f"[{RANGE}", rules))
-        intervals = {"scrape_interval": "500ms", "evaluation_interval": "500ms"}
-        config = directory / "prometheus.yaml"
-        config.write_text(yaml.safe_dump({"global": intervals, **jobs}))
-        self.log = directory / "log"
-        with self.log.open("wb") as log:
-            self.process = subprocess.Popen(
-                [
-                    "prometheus",
-                    f"--config.file={config}",
-                    f"--storage.tsdb.path={directory / 'data'}",
-                    f"--web.listen-address={HOST}:{port}",
-                ],
-                stdout=log,
-                stderr=log,
-            )
-
-    def __enter__(self) -> Self:
-        wait_until(self._is_ready, "Prometheus runs", explain=self.log.read_text)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.process.kill()
-        self.process.wait()
-
-    def _is_ready(self) -> bool:
-        try:
-            return bool(self._get("rules")["groups"])
-        except OSError:
-            return False
-
-    def _get(self, path: str, **query: str) -> dict[str, list[dict[str, object]]]:
-        with urllib.request.urlopen(
-            f"{self._api}/{path}?{urllib.parse.urlencode(query)}"
-        ) as response:
-            return json.load(response)["data"]
-
-    def has_results(self, query: str) -> bool:
-        return bool(self._get("query", query=query)["result"])
-
-    def fires(self, alert: str, target: str | None) -> bool:
-        """Return whether an alert is firing.
-
-        Args:
-            target: The `instance` or `peer` label, or None for a cluster-wide alert.
-        """
-        return any(
-            labels["alertname"] == alert and target in {labels.get("instance"), labels.get("peer")}
-            for one in self._get("alerts")["alerts"]
-            if one["state"] == "firing" and isinstance(labels := one["labels"], dict)
-        )
 
 
 class MonitoredNodes:
@@ -139,10 +70,7 @@ class MonitoredNodes:
 
     def jobs(self, directory: Path) -> dict[str, object]:
         """Return the Prometheus configuration from deploy.md, adapted to these nodes."""
-        [snippet] = re.findall(
-            r"^    rule_files:.*\n(?:    (?!END).*\n)+", DEPLOYMENT.read_text(), re.MULTILINE
-        )
-        config = yaml.safe_load(snippet)
+        config = yaml.safe_load(documented_config())
         [job] = config["scrape_configs"] = config["scrape_configs"][:1]  # No backup runs.
         token = directory / "monitor.token"
         token.write_text(add_token(str(self.tokens), "prometheus", "monitor"))

@@ -48,6 +48,34 @@ def test_alert_rules_pass_their_promtool_tests(suite, tmp_path):
     promtool("test", "rules", *files)
 
 
+@needs("promtool")
+def test_healthy_single_node_with_a_backup_and_a_notary_raises_no_alert(tmp_path):
+    """The node is busy for 20 minutes, misses one scrape while it restarts, and is then idle."""
+    node = {
+        "up": "1x20 0 1x40",
+        "replog_is_master": "1x20 stale 1x40",
+        "replog_ready": "1x20 stale 1x40",
+        "replog_committed_id": "5+10x20 stale 205x40",
+        "replog_disk_free_bytes": "1e10-1000x20 stale 9999980000x40",
+    }
+    series = {f'{name}{{job="replog"}}': values for name, values in node.items()} | {
+        'replog_consumer_lag_entries{job="replog",consumer="backup:offsite"}': "2x20 stale 0x40",
+        'up{job="backup"}': "1x62",
+        'replog_backup_last_success_timestamp_seconds{job="backup"}': "0+60x20 1200 1320+60x40",
+        'up{job="notary"}': "1x62",
+        'replog_notary_up{job="notary"}': "1x20 0 1x40",
+    }
+    query = 'count_over_time(ALERTS{alertstate="firing"}[1h])'
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [{"expr": query, "eval_time": "1h", "exp_samples": []}],
+    }
+    (tmp_path / "rules.yaml").write_text(RULES.read_text())
+    (tmp_path / "case.yaml").write_text(json.dumps({"rule_files": ["rules.yaml"], "tests": [case]}))
+    promtool("test", "rules", tmp_path / "case.yaml")
+
+
 def test_each_alert_is_shown_to_fire_at_the_default_intervals_of_prometheus(suite):
     assert {suite["evaluation_interval"], *(case["interval"] for case in suite["tests"])} == {"1m"}
     checks = [check for case in suite["tests"] for check in case["alert_rule_test"]]
