@@ -37,6 +37,11 @@ class Timeouts(msgspec.Struct, frozen=True, kw_only=True):
     check_quorum: Tick
     disk_stall: Tick
 
+    @property
+    def absent_after(self) -> Tick:
+        """The time without a peer after which a node logs a warning. A restart takes less."""
+        return Tick(2 * self.unhealthy_after)
+
     def describe_silence(self, peer: str) -> str:
         """Return the reason for closing the link of a silent `peer`, such as "the master"."""
         return f"{peer} has sent nothing for {self.unhealthy_after * TICK_S:.3g} s"

@@ -432,3 +432,18 @@ def test_a_json_record_keeps_its_event_and_is_printed_like_a_plain_one():
 def test_output_that_is_not_a_log_record_is_not_parsed():
     for line in ("Traceback (most recent call last):", "", "42", '{"time": "now"}'):
         assert parse_log_record(line) is None
+
+
+@pytest.mark.parametrize(
+    ("level", "event", "text", "is_shown"),
+    [
+        ("INFO", LogEvent.LINK_LOST, "the connection to b was lost: reset", True),
+        ("INFO", LogEvent.PEER_HEALTH_CHANGED, "b is reachable again", True),
+        ("INFO", LogEvent.PEER_HEALTH_CHANGED, "b is reachable", False),
+        ("WARNING", LogEvent.ELECTED, "this node is the master in epoch 2", False),
+    ],
+)
+def test_network_faults_and_their_end_are_shown_by_default(level, event, text, is_shown):
+    nodes = plan_nodes(secondaries=2, port=9000, data_dir="data", delays={}, log_level=None)
+    running = supervisor.Supervisor(nodes, data_dir="data", is_fresh=True)
+    assert running._should_print(nodes[0], supervisor.LogRecord(level, event, text)) is is_shown

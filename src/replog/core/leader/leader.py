@@ -322,7 +322,7 @@ class Leader:
         if bool(reason) is not self._is_read_only_logged and not self.is_stopping:
             self._is_read_only_logged = bool(reason)
             text = f"read-only: {reason}" if reason else "appends are accepted again"
-            out.append(LogMessage(LogLevel.WARNING, text))
+            out.append(LogMessage(LogLevel.WARNING if reason else LogLevel.INFO, text))
 
     # --- events ---------------------------------------------------------------------------
 

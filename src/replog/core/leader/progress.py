@@ -159,6 +159,7 @@ class Peer:
     last_reported_head: Head | None = None
     ack_history: deque[tuple[EntryId, Tick]] = field(default_factory=_new_ack_history)
     logged_health: PeerHealth | None = None
+    is_absence_logged: bool = False
 
     @property
     def is_active(self) -> bool:
