@@ -1,6 +1,6 @@
 #!/bin/sh
 # Compiles requirements/*.in into hash-pinned *.txt for Python 3.11, the oldest supported version.
-# The same files install on 3.12 to 3.14, on Linux and macOS. Set UPGRADE=1 to upgrade the pins.
+# The same files install on 3.12 to 3.15, on Linux and macOS. Set UPGRADE=1 to upgrade the pins.
 set -eu
 cd "$(dirname "$0")"
 venv=../.venv-lock
