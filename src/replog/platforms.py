@@ -71,17 +71,12 @@ def lock_file(descriptor: int) -> None:
     if sys.platform == "win32":
         try:
             msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-        except PermissionError as error:
+        except OSError as error:  # Windows reports a conflict as EACCES, but Wine sets no errno.
+            if error.errno in (errno.EBADF, errno.EINVAL):
+                raise
             raise BlockingIOError(errno.EAGAIN, "the file is locked") from error
     else:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-
-
-def rename(source: str, target: str) -> None:
-    """Rename a file over any file, or a directory over any empty directory."""
-    if sys.platform == "win32" and os.path.isdir(source) and os.path.isdir(target):
-        os.rmdir(target)
-    os.replace(source, target)
 
 
 def sync_descriptor(descriptor: int, *, with_metadata: bool = False) -> None:
