@@ -15,7 +15,13 @@ import httpx2
 import pytest
 
 from replog import Client
-from tests.deploy.proxies import EVENT_SOURCE_LOCATIONS, PAGE, documented_proxy, with_site_lines
+from tests.deploy.proxies import (
+    EVENT_SOURCE_LOCATIONS,
+    PAGE,
+    documented_proxy,
+    proxy_params,
+    with_site_lines,
+)
 from tests.support.cluster import ProcessCluster
 from tests.support.quiet_server import QuietServer
 from tests.support.tools import needs
@@ -23,7 +29,7 @@ from tests.support.waiting import DEADLINE_S
 
 pytestmark = needs("openssl")
 
-BROWSER = {"Sec-Fetch-Site": "same-origin"}
+BROWSER = {"Origin": "https://log.example", "Sec-Fetch-Site": "same-origin"}
 SIGNED_IN = {"Authorization": f"Basic {b64encode(b'staff:secret').decode()}", "Cookie": "session=1"}
 BCRYPT_OF_SECRET = "$2a$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW"
 NGINX_PASSWORD = "auth_basic staff; auth_basic_user_file passwords;"
@@ -125,6 +131,17 @@ def test_only_a_visitor_who_has_signed_in_reads_and_appends(name, login, open_si
         visitor.headers.update(SIGNED_IN)
         assert statuses() == [200] * 4
     assert len(list(client.read(topic=topic))) == 2
+
+
+@pytest.mark.parametrize("name", proxy_params())
+def test_links_do_not_name_the_host_that_the_proxy_sends(name, open_site, client):
+    client.append_many(["one", "two"])
+    with open_site(name, "") as visitor:
+        responses = [visitor.get(path) for path in ("/logs?limit=1", "/", "/logs/", "/console/")]
+        responses.append(visitor.post("/logs", json={"message": "x"}))
+    assert "next" in responses[0].links
+    for response in responses:
+        assert "//" not in response.headers.get("link", "") + response.headers.get("location", "")
 
 
 @needs("nginx")
