@@ -429,10 +429,13 @@ def test_after_follows_failovers_to_different_states_during_one_entry(world):
 
 
 @pytest.mark.parametrize("outage", [1, 5, 8])
-@pytest.mark.parametrize("discards_before_reading", [False, True])
+@pytest.mark.parametrize(
+    ("discards_before_reading", "writes_when_full"), [(False, False), (False, True), (True, True)]
+)
 def test_handler_that_writes_in_batches_loses_nothing_in_an_outage(
-    world, monkeypatch, caplog, outage, discards_before_reading
+    world, monkeypatch, caplog, outage, discards_before_reading, writes_when_full
 ):
+    """An outage of five calls ends between a failed call of `after` and the next attempt."""
     monkeypatch.setattr(logging.getLogger("replog.consume"), "disabled", False)
     database, batch = LaggingDatabase(), []
 
@@ -444,7 +447,8 @@ def test_handler_that_writes_in_batches_loses_nothing_in_an_outage(
         return checkpoint
 
     def handle(entry):
-        if len(batch) < 4:
+        is_due = len(batch) == 4 if writes_when_full else entry.id % 5 == 0
+        if not is_due:
             batch.append(entry.id)
         else:
             database.connect().extend([*batch, entry.id])
