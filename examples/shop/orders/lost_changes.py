@@ -21,9 +21,11 @@ def is_lost(entry: Entry) -> bool:
 
     A missing change alone proves nothing, because a consumer's own database lacks them all.
     """
+    event = entry.json()
+    if not {"event_id", "order_id", "version"} <= set(event):  # It is not from `Change.publish`.
+        return False
     latest = Change.objects.aggregate(at=Max("recorded_at"))["at"]
-    event_id = entry.json().get("event_id")
-    if event_id is None or Change.objects.filter(event_id=event_id).exists():
+    if Change.objects.filter(event_id=event["event_id"]).exists():
         return False
     if not Change.objects.exists():  # The publisher uses another database.
         return False

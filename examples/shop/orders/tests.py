@@ -64,6 +64,12 @@ class ChangeTests(TestCase):
         self.put("a", {"added": 3})
         self.assertEqual(self.put("a", {"added": 4}).status_code, 409)
 
+    def test_id_or_key_in_another_case_is_never_taken_for_a_retry(self):
+        self.put("a", {"added": 3}, "x")
+        responses = [self.put("A", {"added": 3}, "x"), self.put("a", {"added": 3}, "X")]
+        statuses = [response.status_code for response in responses]
+        self.assertIn((statuses, len(published())), [([200, 200], 3), ([409, 409], 1)])
+
     def test_bad_request_stores_nothing(self):
         for body in ("{", [], {}, {"added": None}, {"added": 1.5}, {"added": True}):
             self.assertEqual(self.put("a", body).status_code, 400, body)
@@ -119,7 +125,14 @@ class ConcurrencyTests(TransactionTestCase):
 class LostChangeTests(TestCase):
     def entry(self, event_id, *, hours_ago=1):
         time = datetime.now(UTC) - timedelta(hours=hours_ago)
-        return Entry(1, json.dumps({"event_id": str(event_id)}), time=time)
+        event = {"event_id": str(event_id), "order_id": "17", "version": 1}
+        return Entry(1, json.dumps(event), time=time)
+
+    def test_event_that_is_published_without_a_change_is_not_lost(self):
+        publish("shop/order/17", uuid4(), type="viewed", order_id="17")
+        entry = Entry(1, Outbox.objects.get().message, time=datetime.now(UTC))
+        change_order("17", "a", 1)
+        self.assertFalse(is_lost(entry))
 
     def test_only_a_missing_change_is_lost(self):
         self.assertFalse(is_lost(self.entry(change_order("17", "a", 1).event_id)))

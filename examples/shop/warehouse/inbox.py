@@ -87,7 +87,10 @@ class Receiver:
     def should_apply(self, entry: Entry) -> bool:
         if zlib.crc32((entry.topic or "").encode()) % self.partitions != self.partition:
             return False
-        return self.should_skip is None or not self.should_skip(entry)
+        key = {"consumer": self.consumer, "event_id": entry.json().get("event_id")}
+        if self.should_skip is None or InboxEvent.objects.filter(**key).exists():
+            return True  # `apply_once` drops a known event, even if `should_skip` would fail on it.
+        return not self.should_skip(entry)
 
     def apply_once(self, event: Event) -> None:
         if event == {"erased": True}:
