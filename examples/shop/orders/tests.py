@@ -117,6 +117,8 @@ class ConcurrencyTests(TransactionTestCase):
             finally:
                 connection.close()
 
+        if connection.vendor == "mysql":  # `record` explains why the order must exist there.
+            change(0)
         with ThreadPoolExecutor(8) as threads:
             list(threads.map(change, range(40)))
         self.assertEqual([event["version"] for event in published()], list(range(1, 41)))
