@@ -10,8 +10,9 @@ from tests.support.waiting import scaled, wait_until
 
 def test_setting_retention_with_a_rolling_restart_logs_no_warning(tmp_path):
     cluster = DeployedCluster(tmp_path)
-    for machine in cluster.machines:  # A stall of a busy test machine must not cause a failover.
+    for machine in cluster.machines:  # A stall of a busy test machine must not cause a warning.
         machine.settings["REPLOG_ELECTION_TIMEOUT"] = str(scaled(5))
+        machine.settings["PATCHES"] = "patient_token_exchange"
     with cluster.site:
         cluster.deploy([cluster.c, cluster.b, cluster.a])
         cluster.workstation.run("replog append first\nreplog consumers set backup:offsite --from 1")

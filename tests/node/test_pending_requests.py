@@ -2,6 +2,7 @@
 
 import asyncio
 from itertools import count
+from unittest.mock import Mock
 
 import pytest
 
@@ -285,3 +286,14 @@ async def test_refusals_for_a_full_disk_are_logged_only_a_few_times_per_interval
     for request in range(100):
         clients.answer_append(request, Refused(RefusalReason.DISK_FULL, "no space"))
     assert sum(map(RepeatFilter().filter, caplog.records)) == REPEATS_MAX
+
+
+@pytest.mark.parametrize(
+    ("reason", "level"),
+    [("stopping", "INFO"), ("not-ready", "INFO"), ("superseded", "INFO"), ("disk-full", "WARNING")],
+)
+async def test_refusal_is_a_warning_unless_a_restart_can_cause_it(caplog, reason, level):
+    caplog.set_level("INFO", "replog")
+    requests = PendingRequests(Mock(), record_latency=Mock())
+    requests.answer_append(1, Refused(RefusalReason(reason), "why"))
+    assert [record.levelname for record in caplog.records] == [level]
