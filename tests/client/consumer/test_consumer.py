@@ -433,7 +433,7 @@ def test_after_follows_failovers_to_different_states_during_one_entry(world):
     ("discards_before_reading", "writes_when_full"), [(False, False), (False, True), (True, True)]
 )
 def test_handler_that_writes_in_batches_loses_nothing_in_an_outage(
-    world, monkeypatch, caplog, outage, discards_before_reading, writes_when_full
+    world, monkeypatch, caplog, *, outage, discards_before_reading, writes_when_full
 ):
     """An outage of five calls ends between a failed call of `after` and the next attempt."""
     monkeypatch.setattr(logging.getLogger("replog.consume"), "disabled", False)
