@@ -53,6 +53,8 @@ def test_password_comes_from_the_environment_unless_the_url_has_one(monkeypatch)
         ("mysql://app@HOST/shop?trustCertificateKeyStorePassword=secret", "ssl-ca"),
         ('mysql://app@HOST/shop?ssl={"passphrase":"secret"}', "ssl-ca"),
         ("mysql://app@HOST/shop?ssl-mode=REQUIERD", "VERIFY_IDENTITY"),
+        ("mysql://app@HOST/shop?tls=true", "ssl-mode=VERIFY_IDENTITY"),
+        ("mysql://app@HOST/shop?sslidentity=client.p12&sslpassword=secret", "openssl pkcs12"),
         ("mysql://app@HOST/shop?ssl-key=key.pem", "ssl-cert"),
         ("mysql://app@HOST/shop?ssl-ca=missing.pem", "missing.pem"),
     ],

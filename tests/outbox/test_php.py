@@ -80,8 +80,8 @@ def app(mysql, tmp_path):
     return PhpApplication(mysql, tmp_path)
 
 
-def post(url, *, event_id="a", status="paid", secrets=(SECRET,), age_s=0):
-    event = {"event_id": event_id, "order": 17, "status": status}
+def post(url, *, event_id="a", status="paid", secrets=(SECRET,), age_s=0, event=None):
+    event = event or {"event_id": event_id, "order": 17, "status": status}
     body = json.dumps({"id": 1, "topic": "order-17", "message": json.dumps(event)})
     time = datetime.now(UTC) - timedelta(seconds=age_s)
     headers = {
@@ -92,12 +92,27 @@ def post(url, *, event_id="a", status="paid", secrets=(SECRET,), age_s=0):
     return httpx2.post(url, content=body, headers=headers, timeout=DEADLINE_S).status_code
 
 
+@pytest.mark.parametrize("failure", ["SIGNAL SQLSTATE '45000'", "KILL connection_id()"])
+def test_publisher_reports_a_failed_insert_and_changes_nothing(app, failure, capfd):
+    app.execute(f"CREATE TRIGGER fail BEFORE INSERT ON replog_outbox FOR EACH ROW {failure}")
+    with pytest.raises(subprocess.CalledProcessError):
+        app.publish(["paid"])
+    assert "PDOStatement->execute" in "".join(capfd.readouterr())
+    assert app.execute("SELECT status FROM orders") == (("new",),)
+
+
 def test_receiver_accepts_only_a_recent_request_with_its_signature(app):
     with app.receiver() as url:
         assert post(url, secrets=[]) == post(url, secrets=[OTHER_SECRET]) == 401
         assert post(url, age_s=600) == 401
         assert app.history() == []
         assert post(url, secrets=[OTHER_SECRET, SECRET]) == 204
+
+
+def test_receiver_skips_an_erased_entry(app):
+    with app.receiver() as url:
+        assert post(url, event={"erased": True}) == 204
+    assert app.history() == []
 
 
 def test_receiver_without_a_secret_fails(app):
