@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 import replog
 from replog.cli.nodes.node_client import (
@@ -17,12 +18,16 @@ from replog.cli.nodes.node_client import (
 from replog.cli.nodes.node_reports import HealthDetails, ListedMember, MemberList, decode_report
 from replog.cli.output import CommandError
 
+if TYPE_CHECKING:
+    # In a dataclass, `replog.NodeStatus` would make Python 3.15 import the client for --help.
+    from replog import NodeStatus
+
 
 @dataclass(frozen=True, slots=True)
 class HealthReport:
     """A node's response to `GET /health`. `status.url` is the URL at which it was reached."""
 
-    status: replog.NodeStatus
+    status: NodeStatus
     details: HealthDetails
     body: bytes
 
@@ -78,10 +83,10 @@ class NodeFinder:
                         return report
         raise max(errors, key=is_rejection)
 
-    def fetch_all(self, urls: Iterable[str]) -> list[replog.NodeStatus | CommandError]:
+    def fetch_all(self, urls: Iterable[str]) -> list[NodeStatus | CommandError]:
         """Query these nodes concurrently, and return the health or the failure of each."""
 
-        def fetch_status(url: str) -> replog.NodeStatus | CommandError:
+        def fetch_status(url: str) -> NodeStatus | CommandError:
             try:
                 return self.fetch(url).status
             except CommandError as error:
