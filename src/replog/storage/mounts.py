@@ -60,10 +60,12 @@ def _read_mount_table(path: Path) -> dict[Path, str]:
     """Return the filesystem type of each mount point in a file with the format of fstab(5)."""
     types = {}
     for line in path.read_bytes().splitlines():
-        match [_unescape(field) for field in line.split()]:
-            case [source, point, type_, *_] if not source.startswith("#"):
-                if type_ not in {"swap", "ignore"}:
-                    types[Path(point)] = type_
+        fields = [_unescape(field) for field in line.split()]
+        if len(fields) < 3:
+            continue
+        source, point, type_ = fields[:3]
+        if not source.startswith("#") and type_ not in {"swap", "ignore"}:
+            types[Path(point)] = type_
     return types
 
 
