@@ -76,7 +76,7 @@ def test_joined_node_warns_if_its_data_directory_has_become_empty(tmp_path):
         node.end(signal.SIGTERM)
         node.start()
         cluster.wait_live("a")
-        assert warning not in node.output()
+        assert not any("has run before" in one.output() for one in cluster.node.values())
 
         node.end(signal.SIGTERM)
         node.data.rename(tmp_path / "unmounted")

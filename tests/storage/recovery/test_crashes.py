@@ -372,6 +372,23 @@ def test_entries_acknowledged_after_a_failed_sync_survive_a_power_loss(seed):
     assert (log.head, log.damage) == (head, ())
 
 
+def test_log_continues_durably_after_the_torn_batch_of_a_failed_sync():
+    """The durable mark is at the end of the remaining log, so nothing is rewritten."""
+    disk, log = new_log()
+    append_durably(log, "first")
+    file = log.segment_set.disk.open(log.segment_set.segments[0].name, writable=True)
+    file.write_at(file.size(), b'{"id":2,"message":"' + b"x" * 5000)
+    disk.syncs_to_fail, disk.keeps_unsynced = 1, 0.0
+    with pytest.raises(OSError, match="Input/output"):
+        file.sync()
+    killed(disk)
+    log = open_one_segment(disk)
+    assert len(log.truncations) == 1
+    head = append_durably(log, "y" * 6000)
+    disk.lose_power()
+    assert open_one_segment(disk).head == head
+
+
 def test_crash_during_the_rewrite_after_a_failed_sync_loses_nothing_acknowledged():
     acknowledged, last_ids = read(open_one_segment(after_a_failed_sync(0)), 1, 3), set()
     for disk in crashed_disks(open_one_segment, after_a_failed_sync):
