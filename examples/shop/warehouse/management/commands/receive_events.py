@@ -42,7 +42,7 @@ class Command(BaseCommand):
             )
         except TrimmedError as error:
             raise CommandError(
-                f"{error}\n{consumer} would miss the trimmed events, so publish all events again. "
+                f"{consumer} would miss the trimmed events, so publish all events again. "
                 "A new consumer that does not need them can start with --accept-missing-history."
             ) from error
         except (ClientError, InboxError, ValueError) as error:  # ValueError: a wrong REPLOG_URL.
