@@ -44,6 +44,11 @@ def test_grow_to_three_machines_and_replace_the_first(tmp_path):
         system.procedure("secrets.md", "`cluster.secret` is lost or outdated").run(1)
         update_clients(system, system.nodes)
 
+        log_id = system.health(a)["log_id"]
+        a.lose_disk()
+        recovery.replace_disk(system, a)
+        assert system.health(a)["log_id"] == log_id
+
         system.backup.stop()
         backup_disk = shutil.move(system.backup.directory, workstation.path("/mnt/backup"))
         a.destroy()
