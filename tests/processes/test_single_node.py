@@ -27,6 +27,12 @@ def run(*arguments, settings=None):
     return done.stdout
 
 
+def reports(text, *options, settings=None):
+    """Return whether `replog doctor` fails with this text."""
+    done = replog("doctor", *options, settings=settings)
+    return done.returncode != 0 and text in " ".join(done.stdout.split())
+
+
 def test_single_node_grows_and_its_secret_cannot_then_split_the_log(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     a, b, c = (JoinedNode(str(port), tmp_path, port) for port in free_ports(3))
@@ -70,9 +76,27 @@ def test_single_node_grows_and_its_secret_cannot_then_split_the_log(tmp_path, mo
         assert join(a).exit_code == 0
         a.start()
         c.start()
-        wait_until(lambda: "with --new" in a.log_path.read_text(), "the node names the mistake")
+        wait_until(lambda: reports("runs alone", "--config", a.config), "the new node objects")
+        wait_until(lambda: reports("has a second log", settings=admin), "the cluster objects")
         assert "token is unknown" in replog("append", "x", "--url", a.url, settings=admin).stderr
-        assert replog("doctor", settings=admin).returncode != 0
+        assert join(a, "--new").exit_code == ExitCode.ENVIRONMENT
+
+
+def test_single_node_with_an_empty_disk_advises_a_restore(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(running_cluster, "LISTEN_S", 0.01)
+    node = JoinedNode("a", tmp_path, free_ports(1)[0])
+    invoke("init", node.url)
+    join(node)
+    node.start()
+    try:
+        run("tokens", "create", "me", "admin", "--config", node.config)
+        node.end(signal.SIGKILL)
+        shutil.rmtree(node.data)
+        node.start()
+        wait_until(lambda: "#restore-a-backup" in node.output(), "the node warns")
+    finally:
+        node.end(signal.SIGKILL)
 
 
 def test_single_node_is_not_set_up_if_join_cannot_listen_for_other_nodes(tmp_path, monkeypatch):
