@@ -15,6 +15,7 @@ from tests.cli.runner import invoke
         ("mysql://app@db/shop?ssl-mode=REQUIRED&useSSL=false", TlsMode.REQUIRED),
         ("mysql://app@db/shop?ssl-mode=REQUIRED&ssl-mode=DISABLED", TlsMode.REQUIRED),
         ("mysql://app@db/shop?sslaccept=strict", TlsMode.VERIFY_IDENTITY),
+        ("mysql+pymysql://app@db/shop?ssl_disabled=false", TlsMode.PREFERRED),
         ("mysql+pymysql://app@db/shop?ssl_check_hostname=false", TlsMode.REQUIRED),
         ("jdbc:mysql://app@db/shop?useSSL=false", TlsMode.DISABLED),
         ("jdbc:mysql://app@db/shop?useSSL=true&verifyServerCertificate=true", TlsMode.VERIFY_CA),

@@ -89,7 +89,8 @@ def post(url, *, event_id="a", status="paid", secrets=(SECRET,), age_s=0, event=
         "webhook-timestamp": str(int(time.timestamp())),
         "webhook-signature": " ".join(Webhook(key).sign("id", time, body) for key in secrets),
     }
-    return httpx2.post(url, content=body, headers=headers, timeout=DEADLINE_S).status_code
+    response = httpx2.post(url, content=body, headers=headers, timeout=DEADLINE_S, trust_env=False)
+    return response.status_code
 
 
 @pytest.mark.parametrize("failure", ["SIGNAL SQLSTATE '45000'", "KILL connection_id()"])
