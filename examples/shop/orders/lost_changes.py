@@ -5,6 +5,7 @@ that does not exist, and book a payment twice when the customer sends it again.
 """
 
 import logging
+from datetime import datetime
 
 from django.db.models import Max
 
@@ -22,14 +23,15 @@ def is_lost(entry: Entry) -> bool:
     A missing change alone proves nothing, because a consumer's own database lacks them all.
     """
     event = entry.json()
-    if not {"event_id", "order_id", "version"} <= set(event):  # It is not from `Change.publish`.
+    if event.get("recorded_at") is None:  # Only `Change.publish` sets this field.
         return False
     latest = Change.objects.aggregate(at=Max("recorded_at"))["at"]
     if Change.objects.filter(event_id=event["event_id"]).exists():
         return False
     if not Change.objects.exists():  # The publisher uses another database.
         return False
-    if latest is None or latest <= entry.time:
+    # The log's time is after the commit. The event's own time covers a log whose clock is behind.
+    if latest is None or latest <= max(entry.time, datetime.fromisoformat(event["recorded_at"])):
         raise UnknownChangeError(
             f"the database lacks the change of entry {entry.id}. After a failover, the consumer "
             "continues once the shop records another change. If this database is a copy that "

@@ -125,13 +125,13 @@ class ConcurrencyTests(TransactionTestCase):
 
 
 class LostChangeTests(TestCase):
-    def entry(self, event_id, *, hours_ago=1):
+    def entry(self, event_id, *, hours_ago=1, log_clock_lag=timedelta()):
         time = datetime.now(UTC) - timedelta(hours=hours_ago)
-        event = {"event_id": str(event_id), "order_id": "17", "version": 1}
-        return Entry(1, json.dumps(event), time=time)
+        event = {"event_id": str(event_id), "recorded_at": time.isoformat()}
+        return Entry(1, json.dumps(event), time=time - log_clock_lag)
 
     def test_event_that_is_published_without_a_change_is_not_lost(self):
-        publish("shop/order/17", uuid4(), type="viewed", order_id="17")
+        publish("shop/order/17", uuid4(), type="viewed", order_id="17", version=1)
         entry = Entry(1, Outbox.objects.get().message, time=datetime.now(UTC))
         change_order("17", "a", 1)
         self.assertFalse(is_lost(entry))
@@ -149,3 +149,8 @@ class LostChangeTests(TestCase):
         change_order("17", "a", 1)
         with self.assertRaises(UnknownChangeError):
             is_lost(self.entry(uuid4(), hours_ago=-1))
+
+    def test_new_change_is_not_lost_if_the_clock_of_the_log_is_behind(self):
+        change_order("17", "a", 1)
+        with self.assertRaises(UnknownChangeError):
+            is_lost(self.entry(uuid4(), hours_ago=-1, log_clock_lag=timedelta(hours=2)))
