@@ -77,7 +77,9 @@ def test_single_node_grows_and_its_secret_cannot_then_split_the_log(tmp_path, mo
         a.start()
         c.start()
         wait_until(lambda: reports("runs alone", "--config", a.config), "the new node objects")
-        wait_until(lambda: reports("has a second log", settings=admin), "the cluster objects")
+        wait_until(
+            lambda: reports("that node has another log", settings=admin), "the cluster objects"
+        )
         assert "token is unknown" in replog("append", "x", "--url", a.url, settings=admin).stderr
         assert join(a, "--new").exit_code == ExitCode.ENVIRONMENT
 
