@@ -23,7 +23,7 @@ def is_lost(entry: Entry) -> bool:
     A missing change alone proves nothing, because a consumer's own database lacks them all.
     """
     event = entry.json()
-    if event.get("recorded_at") is None:  # Only `Change.publish` sets this field.
+    if event.get("change_recorded_at") is None:  # Only `Change.publish` sets this field.
         return False
     latest = Change.objects.aggregate(at=Max("recorded_at"))["at"]
     if Change.objects.filter(event_id=event["event_id"]).exists():
@@ -31,7 +31,8 @@ def is_lost(entry: Entry) -> bool:
     if not Change.objects.exists():  # The publisher uses another database.
         return False
     # The log's time is after the commit. The event's own time covers a log whose clock is behind.
-    if latest is None or latest <= max(entry.time, datetime.fromisoformat(event["recorded_at"])):
+    changed_at = max(entry.time, datetime.fromisoformat(event["change_recorded_at"]))
+    if latest is None or latest <= changed_at:
         raise UnknownChangeError(
             f"the database lacks the change of entry {entry.id}. After a failover, the consumer "
             "continues once the shop records another change. If this database is a copy that "

@@ -127,7 +127,7 @@ class ConcurrencyTests(TransactionTestCase):
 class LostChangeTests(TestCase):
     def entry(self, event_id, *, hours_ago=1, log_clock_lag=timedelta()):
         time = datetime.now(UTC) - timedelta(hours=hours_ago)
-        event = {"event_id": str(event_id), "recorded_at": time.isoformat()}
+        event = {"event_id": str(event_id), "change_recorded_at": time.isoformat()}
         return Entry(1, json.dumps(event), time=time - log_clock_lag)
 
     def test_event_that_is_published_without_a_change_is_not_lost(self):
