@@ -19,9 +19,8 @@ NOT_TESTED = "<!-- not tested: make prove -->", "<!-- end of what was not tested
 
 def update_document(text: str, commit: str, journals: Mapping[Harness, Journal]) -> str:
     """Return `text` with the results of `commit`, and a list of what has none."""
-    minutes = sum(journal.spent_s for journal in journals.values()) / 60
     table = [
-        f"These cases ran on commit `{commit}`, in {minutes:,.0f} minutes.",
+        f"These are the results of `make prove` for commit `{commit}`.",
         "",
         "| Harness | Property | Unit | Failover | Fixed master | No cluster | Violations |",
         "|---|---|---|---:|---:|---:|---:|",
