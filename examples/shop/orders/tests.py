@@ -60,6 +60,12 @@ class ChangeTests(TestCase):
             self.assertEqual(self.put("a", {"added": 3}).json(), {"version": 1})
         self.assertEqual(len(published()), 1)
 
+    def test_retry_is_recognized_if_the_id_and_the_key_are_not_strings(self):
+        key = uuid4()
+        for _ in range(2):
+            self.assertEqual(change_order(17, key, 3).version, 1)
+        self.assertEqual(len(published()), 1)
+
     def test_key_of_another_change_is_refused(self):
         self.put("a", {"added": 3})
         self.assertEqual(self.put("a", {"added": 4}).status_code, 409)
