@@ -1,7 +1,7 @@
-"""Translate the damage in a `LogReport` for nodes up to release 1.7.0, and from them.
+"""Infer the kinds of damage in a `LogReport` from a node up to release 1.7.0.
 
 PURE. Those releases have no `Damage.kind`. They take a range for a read error if its reason starts
-with a fixed text, so on a link the text and the kind must agree, however a reason is worded.
+with a fixed text, which `storage.segments.unreadable_range` still writes for them.
 
 Safety: a leader that took a read error for corruption would tell the follower to discard a log that
 may become readable again.
@@ -19,24 +19,12 @@ _READ_ERROR_PREFIX: Final = "the file cannot be read"
 """Released nodes send and compare this text, so it must never be reworded."""
 
 
-def with_compatible_reasons(report: LogReport) -> LogReport:
-    """Return the report to send, from whose reasons an older node infers the right kinds."""
-    return structs.replace(report, damage=tuple(map(_with_compatible_reason, report.damage)))
-
-
 def with_inferred_kinds(report: LogReport) -> LogReport:
     """Return a received report with the kinds that an older node expresses in its reasons.
 
     The report of a newer node stays the same, because its reasons agree with its kinds.
     """
     return structs.replace(report, damage=tuple(map(_with_inferred_kind, report.damage)))
-
-
-def _with_compatible_reason(damage: Damage) -> Damage:
-    if damage.reason.startswith(_READ_ERROR_PREFIX) == damage.is_read_error:
-        return damage
-    prefix = _READ_ERROR_PREFIX if damage.is_read_error else damage.kind.value
-    return structs.replace(damage, reason=f"{prefix}: {damage.reason}")
 
 
 def _with_inferred_kind(damage: Damage) -> Damage:
