@@ -159,6 +159,12 @@ def test_join_refuses_an_unknown_name_and_a_damaged_secret_without_quoting_it(se
     assert not Path("node").exists()
 
 
+def test_join_advises_init_for_a_name_that_the_secret_does_not_list(secret):
+    """After a restore at a new address, `--new` would write a secondary that has no master."""
+    advice = join("127.0.0.2:8001", secret).stderr
+    assert advice.index("replog init") < advice.index("--new")
+
+
 def test_certificate_follows_tls_names_unless_it_is_the_operators_own(secret, monkeypatch):
     monkeypatch.setattr("replog.credentials.tls._cluster_cas", set())
     join("localhost", secret)
