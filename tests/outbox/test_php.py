@@ -102,6 +102,14 @@ def test_publisher_reports_a_failed_insert_and_changes_nothing(app, failure, cap
     assert app.execute("SELECT status FROM orders") == (("new",),)
 
 
+def test_filter_for_doctrine_hides_the_tables_of_the_recipe_and_no_other(app):
+    pattern = re.search("schema_filter: '(.*?)'", RECIPES)[1]
+    tables = [name for (name,) in app.execute("SHOW TABLES")]
+    code = "echo implode(' ', preg_grep($argv[1], array_slice($argv, 2)));"
+    visible = subprocess.check_output(["php", "-r", code, pattern, *tables, "inbox_rules"])
+    assert visible.split() == [b"history", b"orders", b"inbox_rules"]
+
+
 def test_receiver_accepts_only_a_recent_request_with_its_signature(app):
     with app.receiver() as url:
         assert post(url, secrets=[]) == post(url, secrets=[OTHER_SECRET]) == 401
