@@ -14,7 +14,7 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 Row = dict[str, object]
 
-VARYING_FIELDS = {"self", "heard_ms_ago", "late_ms"}
+VARYING_FIELDS = {"self", "heard_ms_ago", "late_ms", "storage"}
 """Fields that vary over time or between nodes."""
 
 

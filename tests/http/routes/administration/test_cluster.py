@@ -1,17 +1,19 @@
 """`GET /cluster`: a node's own report, and how the reports of several nodes are merged."""
 
 import json
+import os
 import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 
 import pytest
 
-from replog.credentials.tokens import Right, TokenIdentity
+from replog.credentials.tokens import Right, TokenIdentity, parse_roles
 from replog.http.routes.administration.cluster import (
     ClusterView,
     EntryPreview,
     NodeView,
+    StorageView,
     merge_views,
     redact_view,
 )
@@ -19,6 +21,7 @@ from replog.node.monitoring.status import NodeEvent, Role
 from tests.http.fake_node import TIME
 from tests.http.schema_check import api_schemas, schema_violations
 from tests.support.quiet_server import QuietServer
+from tests.support.waiting import DEADLINE_S, wait_until
 
 SCHEMAS = api_schemas()
 
@@ -148,6 +151,45 @@ def test_events_include_full_disks_and_elections_of_every_node():
         ("b", "disk-full"),
         ("a to itself", "behind"),
     ]
+
+
+@pytest.mark.parametrize(
+    ("roles", "sees_storage", "owner"),
+    [
+        ("monitor", True, None),
+        ("admin", True, None),
+        ("read,consume:acme/", True, "acme"),
+        ("read:acme/,consume:acme/", False, "acme"),
+    ],
+)
+def test_roles_decide_who_sees_storage_and_whose_consumers_may_change(roles, sees_storage, owner):
+    view = ClusterView((NodeView("a", storage=StorageView(1, 2, "every entry is kept")),))
+    redacted = redact_view(TokenIdentity("acme", parse_roles(roles)), view)
+    assert (redacted.nodes[0].storage is not None) is sees_storage
+    assert redacted.consumer_owner == owner
+
+
+def test_report_neither_waits_for_a_hanging_disk_nor_fails_with_a_broken_one(master, monkeypatch):
+    calls, is_released = [], threading.Event()
+
+    def hang_and_fail(path):
+        calls.append(path)
+        is_released.wait(DEADLINE_S)
+        raise OSError("Input/output error")
+
+    def free_bytes():
+        return get_cluster(master, "?self=1")["nodes"][0]["storage"]["free_bytes"]
+
+    monkeypatch.setattr("replog.node.monitoring.disk_usage.MEASUREMENT_INTERVAL_S", 0)
+    wait_until(free_bytes, "the free space is measured")
+    monkeypatch.setattr(os, "statvfs", hang_and_fail)
+    try:
+        wait_until(lambda: free_bytes() and calls, "a measurement hangs")
+        assert all(free_bytes() for _ in range(3))
+        assert len(calls) == 1
+    finally:
+        is_released.set()
+    wait_until(lambda: free_bytes() is None, "the free space is unknown")
 
 
 def test_topic_limited_token_sees_only_entries_of_its_topics():
