@@ -25,6 +25,7 @@ _FEATURE_BY_PARAMETER: Mapping[str, str] = {
     "with": "send the time and author of an entry",
     "by": "search by author or text in this request",
     "contains": "search by author or text in this request",
+    "words": "search for several words",
     "case": "ignore case in this request",
     "escapes": "find this text where a JSON message has escaped it",
     "where": "filter by field",

@@ -139,6 +139,11 @@ def random_filters_and_format(rng):
         ["--topic", rng.choice([*filter(None, TOPICS), "order-*", "*"])],
         ["--by", rng.choice(["ann", "bob"])],
         ["--contains", rng.choice([*WORDS, "order"]), *["--ignore-case"] * rng.randrange(2)],
+        [
+            "--words",
+            f"{rng.choice(WORDS)} {rng.randrange(10)}",
+            *["--ignore-case"] * rng.randrange(2),
+        ],
         ["--where", rng.choice(["n>=20", "w=Müller", "w!=plain", "w^=a", "w!^=p", "n|=7"])],
     ]
     formats = ["", "--time", "--json", "-o json", "-o raw", "--exact", "-o csv --column w"]

@@ -51,3 +51,16 @@ def test_empty_search_of_a_period_with_entries_blames_the_filter(node):
 def test_period_that_ends_at_its_start_does_not_blame_the_time_of_storage(node):
     [hint] = node.run("get", "--since", "2015-01-01", "--until", "2015-01-01").output.splitlines()
     assert "--until is exclusive" in hint
+
+
+@pytest.mark.parametrize("values", [[" "], ["a", ""], [" ".join("abcdefghijklmnop"), "q"]])
+def test_empty_or_too_many_words_are_refused_before_any_request(node, values):
+    result = node.run("get", *(f"--words={value}" for value in values))
+    assert (result.exit_code, node.requests) == (2, [])
+    assert "--words" in result.stderr
+
+
+def test_condition_with_a_colon_is_corrected(node):
+    result = node.run("get", "--where", "action:refund")
+    assert result.exit_code == 2
+    assert '"action=refund"' in result.stderr
