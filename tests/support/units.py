@@ -12,7 +12,7 @@ _ASSIGNMENT = re.compile(r"^(\w+)=(.*)$", re.MULTILINE)
 
 
 class Unit:
-    """A unit file with its drop-in files.
+    """A unit file with its drop-in files. Without a file, `a@b.service` uses `a@.service`.
 
     Args:
         translate: Maps the paths and addresses in a setting to those of a simulated machine.
@@ -21,9 +21,11 @@ class Unit:
     def __init__(self, path: Path, translate: Callable[[str], str] = str) -> None:
         self._translate = translate
         self._settings: dict[str, list[str]] = defaultdict(list)
-        for file in (path, *sorted(Path(f"{path}.d").glob("*.conf"))):
+        prefix, _, instance = path.stem.partition("@")
+        main = path.with_stem(f"{prefix}@") if instance and not path.exists() else path
+        for file in (main, *sorted(Path(f"{path}.d").glob("*.conf"))):
             for name, value in _ASSIGNMENT.findall(file.read_text()):
-                self._settings[name].append(value)
+                self._settings[name].append(value.replace("%i", instance))
 
     @property
     def is_oneshot(self) -> bool:
@@ -81,5 +83,5 @@ def read_environment(path: Path) -> dict[str, str]:
 def _expand(word: str, environment: Mapping[str, str]) -> list[str]:
     """Expand variables as systemd does: `$NAME` to any number of words, `${NAME}` in place."""
     if re.fullmatch(r"\$\w+", word):
-        return environment.get(word[1:], "").split()
+        return shlex.split(environment.get(word[1:], ""))
     return [re.sub(r"\$\{(\w+)\}", lambda match: environment.get(match[1], ""), word)]
