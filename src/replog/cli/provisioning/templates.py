@@ -8,6 +8,8 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
+from replog.cli.provisioning.instances import instance_unit
+
 _DIRECTORY: Final = files("replog").joinpath("deploy")
 _PROGRAM_IN_UNITS: Final = "/opt/replog/.venv/bin/replog"
 _HIDDEN_BY_UNITS: Final = ("/home", "/root", "/run/user")
@@ -18,10 +20,10 @@ def template_names() -> list[str]:
     return sorted(file.name for file in _DIRECTORY.iterdir())
 
 
-def render_template(name: str) -> str:
+def render_template(name: str, instance: str | None = None) -> str:
     """Return the file's text. In a systemd unit, the commands run this installation."""
     program = str(_program()).replace("%", "%%")
-    text = _DIRECTORY.joinpath(name).read_text(encoding="utf-8")
+    text = instance_unit(_DIRECTORY.joinpath(name).read_text(encoding="utf-8"), instance)
     return text.replace(_PROGRAM_IN_UNITS, f'"{program}"' if " " in program else program)
 
 
