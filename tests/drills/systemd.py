@@ -75,6 +75,9 @@ class Systemd:
             case ("unset-environment", *names):
                 for name in names:
                     self._environment.pop(name, None)
+            case ("stop", pattern) if "*" in pattern:
+                for unit in fnmatch.filter([*self._timers, *self.runs], pattern):
+                    self._stop(unit)
             case ("try-restart", pattern):
                 self._restart_running(pattern)
             case ("daemon-reload",):
