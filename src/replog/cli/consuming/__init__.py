@@ -2,4 +2,5 @@
 
 consumer_check  tries a consumer's filters before it starts
 consumer_table  the table of consumers
+failed_entries  describes failed and waiting entries, with what to do
 """

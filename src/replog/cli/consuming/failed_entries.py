@@ -1,0 +1,103 @@
+"""Describes a consumer's failed entries and those that wait for them, with what to do."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+import replog
+from replog.cli.nodes.node_client import NodeClient
+from replog.cli.output import CommandError, format_count
+from replog.core.consumers import FAILED_ENTRIES_MAX
+from replog.core.text import printable
+
+Suggest = Callable[..., str]
+"""Formats a command, like `NodeClient.suggest`."""
+
+
+@dataclass(frozen=True, slots=True)
+class FailedGroup:
+    """An entry on the list of failed entries, and the later ones of its topic that wait for it.
+
+    Attributes:
+        error: "" if the token may not read it.
+        has_failed: False if the entry itself has only waited, and is now the next of its topic.
+    """
+
+    first_id: int
+    error: str
+    has_failed: bool
+    waiting_ids: list[int]
+
+    def describe(self, topic: str | None) -> str:
+        name = f"entry {self.first_id}" + ("" if topic is None else f" of {printable(topic)}")
+        state = f"has failed ({describe_error(self.error)})" if self.has_failed else "is next"
+        waiting = format_count(len(self.waiting_ids), "entry")
+        return f"{name} {state}, with {waiting} waiting behind it"
+
+
+def describe_error(error: str | None) -> str:
+    return printable(error or "") or "no error is shown"
+
+
+def find_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
+    """Return every entry of `failed` in one group, with the oldest group first."""
+    from replog.client.consumer.waiting import group_failed, parse_waiting
+
+    return [
+        FailedGroup(first_id, failed[first_id], not parse_waiting(failed[first_id]), waiting_ids)
+        for first_id, *waiting_ids in group_failed(failed)
+    ]
+
+
+def find_held_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
+    """Return the groups that have a waiting entry, which only `--order-per-topic` creates."""
+    return [group for group in find_groups(failed) if group.waiting_ids or not group.has_failed]
+
+
+def fetch_topic(node: NodeClient, group: FailedGroup) -> str | None:
+    """Return a group's topic, or None if it has none or the entry cannot be read."""
+    # Retention deletes the newest entry last.
+    with suppress(replog.ClientError, CommandError):
+        return node.client.get(max([group.first_id, *group.waiting_ids]), details=True).topic
+    return None
+
+
+def is_list_full(failed: Mapping[int, str]) -> bool:
+    return len(failed) >= FAILED_ENTRIES_MAX
+
+
+def describe_full_list(name: str, stuck_id: int | None) -> str:
+    blocked = "the next entry that needs a place" if stuck_id is None else f"entry {stuck_id}"
+    return (
+        f"the list of failed entries of {name} is full ({FAILED_ENTRIES_MAX} entries), so "
+        f"{blocked} blocks the consumer"
+    )
+
+
+def advise_on_full_list(suggest: Suggest, name: str, failed: Mapping[int, str]) -> str:
+    """Say how to free the list. The commands name an entry that has failed, and not only waited."""
+    groups = [group for group in find_groups(failed) if group.has_failed]
+    if not groups:
+        return "run the consumer with --order-per-topic, which delivers the waiting entries"
+    largest = max(groups, key=lambda group: len(group.waiting_ids))
+    return f"to free the list, fix the cause. {_offer_actions(suggest, name, largest)}"
+
+
+def advise_on_held_group(suggest: Suggest, consumer: replog.Consumer, group: FailedGroup) -> str:
+    is_running = bool(consumer.holder) and not consumer.is_silent
+    start = "start the consumer with --order-per-topic"
+    if not group.has_failed:
+        return "the consumer attempts it by itself" if is_running else start
+    remedy = "; the consumer retries by itself" if is_running else f", and {start}"
+    return f"fix the cause{remedy}. {_offer_actions(suggest, consumer.name, group)}"
+
+
+def _offer_actions(suggest: Suggest, name: str, group: FailedGroup) -> str:
+    retry = suggest("consumers", "retry", name, str(group.first_id))
+    dismiss = suggest("consumers", "dismiss", name, str(group.first_id))
+    text = f"To retry entry {group.first_id} now: `{retry}`. To give it up: `{dismiss}`"
+    if group.waiting_ids:
+        text += ". The entries behind it then follow, unless you add --with-waiting"
+    return text
