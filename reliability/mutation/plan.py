@@ -10,6 +10,9 @@ import msgspec
 
 from reliability.mutation.mutants import Mutant, function_names, mutants_of
 
+PACKAGES = sorted(path.stem for path in Path(__file__).parent.glob("*.toml"))
+"""The packages of `replog` that have a plan."""
+
 
 class Scope(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The functions of a module to mutate, as shell patterns for their names without the class."""
@@ -32,7 +35,7 @@ class Survivors(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The contents of `core.toml` or `node.toml`.
+    """The contents of a package's file, such as `core.toml`.
 
     Attributes:
         equivalent: Mutants that behave like the original in every reachable state.

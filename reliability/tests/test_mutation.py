@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from reliability.mutation.__main__ import main
-from reliability.mutation.plan import Plan, Scope
+from reliability.mutation.plan import PACKAGES, Plan, Scope
 
 ROOT = Path(__file__).parents[2]
 
@@ -83,7 +83,7 @@ def test_run_stops_if_a_scope_names_a_missing_function(key, monkeypatch) -> None
         main()
 
 
-@pytest.mark.parametrize("package", ["core", "node"])
+@pytest.mark.parametrize("package", PACKAGES)
 def test_plan_names_only_functions_and_mutants_that_exist(package: str) -> None:
     plan = Plan.of_package(package)
     assert list(plan.unmatched_patterns()) == []

@@ -1,7 +1,6 @@
 """Requests between nodes on a slow or partly broken network, in virtual time."""
 
 import asyncio
-import selectors
 from math import inf
 from types import SimpleNamespace
 
@@ -20,30 +19,10 @@ from replog.http.problems import HttpError
 from replog.http.responses import CompleteResponse
 from replog.http.routes.administration.cluster import ClusterReporter, parse_cluster_query
 from replog.node.monitoring.status import Role
+from tests.http.virtual_time import elapsed_s
 
 ROUND_TRIP_S = 0.3
 REQUEST = ForwardedRequest("GET", "/")
-
-
-class SkippingSelector(selectors.SelectSelector):
-    """Advances a clock instead of waiting."""
-
-    now = 0.0
-
-    def select(self, timeout=None):
-        assert timeout is not None, "nothing can end the wait"
-        self.now += timeout
-        assert self.now < 600, "the scenario does not end"
-        return []
-
-
-def elapsed_s(scenario):
-    selector = SkippingSelector()
-    loop = asyncio.SelectorEventLoop(selector)
-    loop.time = lambda: selector.now
-    with asyncio.Runner(loop_factory=lambda: loop) as runner:
-        runner.run(scenario())
-    return selector.now
 
 
 @pytest.fixture
