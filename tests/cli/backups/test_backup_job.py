@@ -281,7 +281,8 @@ def test_round_takes_a_trimmed_seal_from_another_node_that_has_it(follower, sour
         node.has_tail = False
     source.status.members = [other.url]
     source.endpoints.node = lambda url: nullcontext(other if url == other.url else source)
-    with pytest.raises(CommandError, match="start a new backup"):
+    with pytest.raises(CommandError, match="start a new backup") as caught:
         follower.run_round()
+    assert "disk" not in str(caught.value), "only another log suggests an empty disk"
     other.has_tail = True
     assert follower.run_round() is None
