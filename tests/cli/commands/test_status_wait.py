@@ -102,6 +102,34 @@ def test_wait_covers_a_member_that_the_variable_does_not_list(node):
     assert "the member http://b" in result.stderr
 
 
+def committed(id_):
+    return json.dumps(json.loads(HEALTHY) | {"committed_id": id_}).encode()
+
+
+@pytest.mark.parametrize("is_balanced", [False, True])
+def test_wait_covers_the_lag_of_a_member_that_the_variable_does_not_list(node, is_balanced):
+    node.default_health = committed(50)
+    behind = {"lag": 7} | ({"url": node.url} if is_balanced else {})
+    node.responses = [OK, OK, members(a={"url": node.url}, b=behind)]
+    result = invoke("status", "--wait", "--timeout", "0", env={"REPLOG_URL": node.url})
+    assert result.exit_code == ExitCode.ENVIRONMENT
+    assert "is 7 entries behind" in result.stderr
+
+
+def test_member_of_a_busy_cluster_needs_only_the_entries_from_before_the_wait(node):
+    node.health = [ScriptedResponse(committed(id_)) for id_ in (50, 56, 57)]
+    node.responses = [OK, OK, members(a={}, b={"lag": 7})] * 3
+    result = invoke("status", "--wait", "--json", env={"REPLOG_URL": node.url})
+    assert (result.exit_code, node.responses) == (0, []), result.output
+
+
+def test_listed_member_that_confirms_a_read_may_have_newer_entries_in_flight(node):
+    node.default_health = committed(50)
+    node.responses = [OK, OK, members(a={"url": node.url, "lag": 7}, b={})]
+    result = invoke("status", "--wait", "--timeout", "0", "--json", env={"REPLOG_URL": node.url})
+    assert result.exit_code == 0, result.output
+
+
 def test_named_node_must_vote_now_but_other_members_may_be_down(node):
     voter = {"node_id": "a", "voting": {"required": 1, "reachable": 1}}
     node.default_health = json.dumps(json.loads(HEALTHY) | voter).encode()
