@@ -106,7 +106,7 @@ def test_append_goes_to_the_next_node_after_a_reset_before_the_handshake(
     ("name", "days", "message"),
     [
         ("IP:127.0.0.1", -1, "certificate has expired: renew the node"),
-        ("DNS:another.example", 30, "not valid for '127.0.0.1'.: use a host name"),
+        ("DNS:another.example", 30, "not valid for '127.0.0.1'.: use a host name .* tls_names"),
     ],
 )
 def test_certificate_error_gives_the_cause_and_the_fix(cluster, tmp_path, name, days, message):
