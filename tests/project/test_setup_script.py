@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -63,6 +64,23 @@ def test_unsuitable_chosen_python_is_named(tmp_path):
     assert run_setup(tmp_path, OLD_PYTHON, PYTHON="python3") == [
         "make setup: PYTHON=python3 is not Python 3.11 or newer, or lacks the venv module"
     ]
+
+
+@pytest.mark.parametrize("has_wheels", [True, False])
+def test_server_installation_adds_the_drivers_and_survives_their_absence(tmp_path, has_wheels):
+    for name in ("requirements", "src", ".venv", "bin"):
+        (tmp_path / name).mkdir()
+    script = shutil.copy(ROOT / "requirements" / "install.sh", tmp_path / "requirements")
+    setup = f'echo "setup $*"; test "$2" != drivers || exit {int(not has_wheels)}'
+    (tmp_path / "requirements" / "setup.sh").write_text(setup)
+    (tmp_path / "bin" / "ln").write_text("#!/bin/sh\n")  # The real one writes to /usr/local/bin.
+    (tmp_path / "bin" / "ln").chmod(0o755)
+    environment = {"PATH": f"{tmp_path / 'bin'}:{os.defpath}"}
+    done = subprocess.run(
+        ["sh", script], env=environment, capture_output=True, text=True, check=True
+    )
+    assert done.stdout == "setup .venv\nsetup .venv drivers\ninstalled /usr/local/bin/replog\n"
+    assert done.stderr.startswith("warning: the drivers") is not has_wheels
 
 
 AUDIT_FINDING = "Found 1 known vulnerability in 1 package\nName Version ID\nh11 0.16.0 CVE-2026-1"

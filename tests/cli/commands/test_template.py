@@ -1,5 +1,6 @@
 """`replog template` prints the files of `deploy/` for the installation that is running."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -43,3 +44,48 @@ def test_unknown_name_is_a_usage_error_that_lists_the_names(name):
     result = template(name)
     assert (result.exit_code, result.stdout) == (2, "")
     assert "alerts.yaml" in result.stderr
+
+
+def directories_of(*options):
+    """Return the directories that the units of a cluster name, in any setting."""
+    units = template("--instance", "a").stdout.split()
+    text = "".join(template(unit, *options).stdout for unit in units)
+    state = " ".join(re.findall(r"(?m)^StateDirectory=(.*)", text)).split()
+    paths = re.findall(r"/(?:etc|var/lib)/replog[\w@-]*", text)
+    return {*paths, *(f"/var/lib/{name}" for name in state)}
+
+
+@pytest.mark.parametrize("instance", ["audit", "backup", "secrets", "audit-secrets"])
+def test_instance_adds_its_name_to_every_directory(instance):
+    defaults = directories_of()
+    assert {"/etc/replog", "/var/lib/replog-secrets", "/var/lib/replog-backup"} <= defaults
+    assert directories_of("--instance", instance) == {f"{one}@{instance}" for one in defaults}
+
+
+def test_backup_of_an_instance_starts_after_its_node_and_runs_this_installation(monkeypatch):
+    monkeypatch.setattr("sysconfig.get_path", lambda name: "/var/lib/replog-tools")
+    text = template("replog-backup.service", "--instance", "audit").stdout
+    assert "\nAfter=network-online.target replog@audit.service\n" in text
+    assert "\nExecStart=/var/lib/replog-tools/replog backup /var/lib/replog-backup@audit " in text
+
+
+@pytest.mark.parametrize("instance", ["", "a@b", "../a", "a b", "a.timer", "%i", "a\n", "a" * 33])
+def test_invalid_instance_is_a_usage_error(instance):
+    for command in (["template", "replog.service"], ["join", "127.0.0.1"]):
+        result = invoke(*command, "--instance", instance)
+        assert (result.exit_code, result.stdout) == (2, "")
+        assert "expected a name such as audit" in result.stderr
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["template", "alerts.yaml"],
+        ["template", "replog-consumer@.service"],
+        ["join", "127.0.0.1", "--dir", "node"],
+    ],
+)
+def test_instance_is_refused_where_it_would_have_no_effect(command):
+    result = invoke(*command, "--instance", "audit")
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert "--instance" in result.stderr
