@@ -101,7 +101,7 @@ class ApplicationDrill:
 
         with shop.between_bursts:
             with psycopg.connect(self.database.url) as connection:
-                connection.execute("LOCK TABLE warehouse_progress")
+                connection.execute("LOCK TABLE warehouse_inboxevent")
                 payment_version = shop.change(order, 1) + 1
                 # A row that the relay sent again could repair the loss by chance.
                 wait_until(lambda: not shop.query("SELECT FROM replog_outbox"), "all is relayed")
@@ -177,8 +177,10 @@ def test_each_change_has_one_effect_in_order_through_faults(tmp_path, database, 
 ROW_LOCK = {"orders/models.py": (".select_for_update()", "")}
 INBOX = {"warehouse/inbox.py": ("if is_new:", "if True:")}
 VERSION_CHECK = {"warehouse/models.py": ("raise ReusedVersionError", "")}
-CHECKPOINT_CHECK = {"warehouse/inbox.py": (" or progress.checkpoint < self.expected", "")}
-RECONNECTION = {"warehouse/inbox.py": ("close_old_connections()", "")}
+PLAIN_CONSUME = """(lambda name, handle, transaction, **options: client.consume(
+    name, lambda entry: (close_old_connections(), transaction(handle)(entry)), tries=None, **options
+))("""
+CHECKPOINT = {"warehouse/inbox.py": ("client.consume_exactly_once(", PLAIN_CONSUME)}
 
 
 @pytest.mark.parametrize(
@@ -187,8 +189,7 @@ RECONNECTION = {"warehouse/inbox.py": ("close_old_connections()", "")}
         repeat(ROW_LOCK, "changes overlapped", name="row-lock"),
         repeat(INBOX, "payments differ", name="inbox"),
         repeat(INBOX | VERSION_CHECK, "(effects|payments) differ", name="inbox-and-version-check"),
-        repeat(CHECKPOINT_CHECK, "(?s)payments differ.*lagging_database", name="checkpoint-check"),
-        repeat(RECONNECTION, "(?s)shop catches up.*OperationalError", name="reconnection"),
+        repeat(CHECKPOINT, "(?s)payments differ.*lagging_database", name="checkpoint"),
     ],
 )
 def test_drill_fails_if_the_shop_lacks_a_guard(tmp_path, database, guards, failure):

@@ -1,7 +1,7 @@
-"""Consumers that apply each event once and in order. You can copy this module into any app.
+"""Consumers that apply each event once and in order. Copy this module into one of your apps.
 
-One transaction holds an event's effect, its id and the consumer's checkpoint. The id makes a
-duplicate harmless. The checkpoint says where to continue, even if the database has failed over.
+`consume_exactly_once` runs each entry in a transaction, and stores the consumer's checkpoint. This
+module adds the event's id to that transaction, because the log can have an event twice.
 """
 
 import json
@@ -39,10 +39,13 @@ class InboxEvent(models.Model):
 
 
 class Progress(models.Model):
-    """The last entry that a consumer, or one of its partitions, has processed."""
+    """The table of `consume_exactly_once`, with a row for each consumer or partition."""
 
-    name = models.CharField(primary_key=True, max_length=64)
+    name = models.CharField(primary_key=True, max_length=64, db_column="consumer")
     checkpoint = models.CharField(max_length=64, default="")
+
+    class Meta:
+        db_table = "replog_checkpoints"
 
 
 @dataclass
@@ -54,35 +57,20 @@ class Receiver:
     partition: int = 0
     partitions: int = 1
     should_skip: Callable[[Entry], bool] | None = None
-    expected: str = ""
-    """The database has at least this checkpoint, unless it has lost transactions."""
 
     @property
     def name(self) -> str:
         suffix = f":{self.partition}of{self.partitions}" if self.partitions > 1 else ""
         return self.consumer + suffix
 
-    def resume(self) -> str:
-        """Return the stored checkpoint. A new partition starts at that of the whole consumer."""
-        close_old_connections()  # Django itself replaces a broken connection only between requests.
+    def register(self) -> None:
+        """Create the consumer's row. A new partition starts where the whole consumer stopped."""
         whole, _ = Progress.objects.get_or_create(name=self.consumer)
-        own, _ = Progress.objects.get_or_create({"checkpoint": whole.checkpoint}, name=self.name)
-        self.expected = own.checkpoint
-        return self.expected
+        Progress.objects.get_or_create({"checkpoint": whole.checkpoint}, name=self.name)
 
-    def handle(self, entry: Entry) -> None:
-        close_old_connections()
-        with transaction.atomic():
-            progress = Progress.objects.select_for_update().filter(name=self.name).first()
-            if progress is None or progress.checkpoint < self.expected:
-                # After a failure, `consume` calls `resume`, and delivers the lost entries again.
-                raise InboxError(f"the database has lost transactions of {self.name}")
-            if progress.checkpoint < entry.checkpoint:  # Otherwise another process came first.
-                if self.should_apply(entry):
-                    self.apply_once(json.loads(entry.message))
-                progress.checkpoint = entry.checkpoint
-                progress.save()
-        self.expected = entry.checkpoint
+    def handle(self, entry: Entry, _connection: object = None) -> None:
+        if self.should_apply(entry):
+            self.apply_once(json.loads(entry.message))
 
     def should_apply(self, entry: Entry) -> bool:
         if zlib.crc32((entry.topic or "").encode()) % self.partitions != self.partition:
@@ -130,16 +118,18 @@ def receive(
     with Client.from_env() as client:
         while not stop.is_set():
             try:
-                client.consume(
+                receiver.register()
+                client.consume_exactly_once(
                     receiver.name,
                     receiver.handle,
+                    transaction=transaction.atomic,
                     topic=topic,
-                    after=receiver.resume,
                     if_new="start" if accept_missing_history else 1,
                     stop=stop,
                 )
-            except OperationalError:  # `consume` ends if it gets the lease during an outage.
+            except OperationalError:  # The client itself waits only after a successful start.
                 logging.getLogger(__name__).exception("%s waits for the database", receiver.name)
+                close_old_connections()
                 stop.wait(DATABASE_RETRY_INTERVAL_S)
 
 
