@@ -109,6 +109,21 @@ async def test_events_that_another_worker_has_applied_count_once(log, wallet):
         assert db.execute("SELECT cents FROM balances").fetchall() == [(100,)]
 
 
+async def test_file_with_an_unnamed_checkpoint_continues(log, wallet):
+    opening, deposit = log.read(topic=f"wallet/{wallet}", after=0)
+    with closing(sqlite3.connect(":memory:")) as db:
+        with db:
+            db.execute("CREATE TABLE balances (topic TEXT PRIMARY KEY, cents INTEGER)")
+            db.execute("CREATE TABLE progress (checkpoint, id)")
+            db.execute("INSERT INTO balances VALUES (?, 100)", [deposit.topic])
+            db.execute("INSERT INTO progress VALUES (?, ?)", [deposit.checkpoint, deposit.id])
+        for _ in range(2):
+            wallets.create_tables(db)
+            wallets.store(db, [opening, deposit], after="")
+        assert db.execute("SELECT cents FROM balances").fetchall() == [(100,)]
+        assert wallets.applied_id(db) == deposit.id
+
+
 async def test_events_that_the_read_model_has_lost_are_applied_again(http, wallet):
     first = await submit(http, wallet, "first", type="deposit", cents=1)
     assert await balance_after(http, wallet, first) == 101

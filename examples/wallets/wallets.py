@@ -8,6 +8,8 @@ Several workers may share that file, and may be killed at any time. The service 
 is never trimmed. Before you restore the log, stop the service and delete its read model.
 """
 
+# ruff: noqa: S608 - the statements include only a constant
+
 import asyncio
 import logging
 import os
@@ -134,13 +136,18 @@ async def execute(log: AsyncClient, topic: str, event: Event) -> int:
 
 # --- the read model -----------------------------------------------------------------------------
 
-SCHEMA = """
+READ_MODEL = "balances"
+"""The name of the read model's table, and of its row in `read_models`. Each copy needs its own."""
+
+SCHEMA = f"""
     PRAGMA journal_mode = WAL;
     PRAGMA synchronous = NORMAL; -- The log supplies whatever a power failure loses.
-    CREATE TABLE IF NOT EXISTS balances (topic TEXT PRIMARY KEY, cents INTEGER);
-    CREATE TABLE IF NOT EXISTS progress AS SELECT '' AS checkpoint, 0 AS id;
+    CREATE TABLE IF NOT EXISTS {READ_MODEL} (topic TEXT PRIMARY KEY, cents INTEGER);
+    CREATE TABLE IF NOT EXISTS read_models (name TEXT PRIMARY KEY, checkpoint TEXT, id INTEGER);
 """
-ADD = "INSERT INTO balances VALUES (?, ?) ON CONFLICT (topic) DO UPDATE SET cents = cents + ?"
+ADD = f"INSERT INTO {READ_MODEL} VALUES (?, ?) ON CONFLICT (topic) DO UPDATE SET cents = cents + ?"
+SELECT = f"SELECT cents FROM {READ_MODEL}"
+ADVANCE = "UPDATE read_models SET checkpoint = ?, id = ? WHERE name = ?"
 
 
 class LostEventsError(Exception):
@@ -158,11 +165,26 @@ def create_tables(db: sqlite3.Connection) -> None:
                 raise
             time.sleep(0.05)
         else:
-            return
+            break
+    with db:
+        row = db.execute("INSERT OR IGNORE INTO read_models VALUES (?, '', 0)", [READ_MODEL])
+        if row.rowcount and db.execute(SELECT).fetchone():
+            adopt_unnamed_checkpoint(db)
+
+
+def adopt_unnamed_checkpoint(db: sqlite3.Connection) -> None:
+    """Continue a file of replog 1.9.0 or earlier. A new service can omit this."""
+    db.execute(ADVANCE, [*db.execute("SELECT checkpoint, id FROM progress").fetchone(), READ_MODEL])
+    db.execute("UPDATE progress SET checkpoint = 'moved'")  # An old worker now applies nothing.
 
 
 def checkpoint(db: sqlite3.Connection) -> str:
-    return str(db.execute("SELECT checkpoint FROM progress").fetchone()[0])
+    row = db.execute("SELECT checkpoint FROM read_models WHERE name = ?", [READ_MODEL]).fetchone()
+    return str(row[0])
+
+
+def applied_id(db: sqlite3.Connection) -> int:
+    return int(db.execute("SELECT id FROM read_models WHERE name = ?", [READ_MODEL]).fetchone()[0])
 
 
 def store(db: sqlite3.Connection, entries: list[Entry], after: str) -> str:
@@ -181,7 +203,7 @@ def store(db: sqlite3.Connection, entries: list[Entry], after: str) -> str:
             db.execute(ADD, [entry.topic, cents, cents])
         if new:
             last = new[-1]
-            db.execute("UPDATE progress SET checkpoint = ?, id = ?", [last.checkpoint, last.id])
+            db.execute(ADVANCE, [last.checkpoint, last.id, READ_MODEL])
     return entries[-1].checkpoint if entries else after
 
 
@@ -259,11 +281,11 @@ async def balance(name: Name, min_id: int = 0) -> dict[str, int]:
     db = app.state.db
     clock = asyncio.get_running_loop().time
     deadline = clock() + READ_TIMEOUT_S
-    while db.execute("SELECT id FROM progress").fetchone()[0] < min_id:
+    while applied_id(db) < min_id:
         if clock() > deadline:
             raise HTTPException(503, f"The read model has not reached entry {min_id}.")
         await asyncio.sleep(0.01)
-    row = db.execute("SELECT cents FROM balances WHERE topic = ?", [f"wallet/{name}"]).fetchone()
+    row = db.execute(f"{SELECT} WHERE topic = ?", [f"wallet/{name}"]).fetchone()
     if row is None:
         raise HTTPException(404, "There is no such wallet.")
     return {"cents": row[0]}

@@ -1,82 +1,30 @@
 """The PHP publisher and webhook receiver of the outbox recipes."""
 
-import base64
 import json
 import re
 import shlex
-import shutil
 import signal
 import subprocess
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
 import httpx2
 import pytest
 from standardwebhooks import Webhook
 
-from replog.testing import free_ports
-from tests.outbox.guide import RECIPES, block_with
+from tests.outbox.guide import RECIPES
+from tests.outbox.php import OTHER_SECRET, SECRET, SETTINGS, PhpApplication
 from tests.support.cluster import clean_environment
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.launching import launch
-from tests.support.mysql import PASSWORD, MysqlConnection
-from tests.support.tools import REQUIRE_TOOLS
+from tests.support.mysql import PASSWORD
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.xdist_group("outbox")
 
-SECRET, OTHER_SECRET = (f"whsec_{base64.b64encode(byte * 32).decode()}" for byte in (b"a", b"b"))
-SETTINGS = {"MYSQL_PWD": PASSWORD, "REPLOG_WEBHOOK_SECRET": SECRET}
-OWN_TABLES = """
-CREATE TABLE orders (id int PRIMARY KEY, status text) CHARSET utf8mb4;
-CREATE TABLE history (id serial, order_id int, status text NOT NULL) CHARSET utf8mb4;
-INSERT INTO orders VALUES (17, 'new')
-"""
-
-
-class PhpApplication:
-    """The recipe's two programs, with one database for both."""
-
-    def __init__(self, server, directory):
-        self.database = server.create_database()
-        self._directory = directory
-        for statement in (block_with("ENGINE=InnoDB") + OWN_TABLES).split(";"):
-            self.execute(statement)
-        address = f"host=127.0.0.1;port={server.port};dbname={self.database.rpartition('/')[2]}"
-        for name, text in (("publish.php", "function set_status"), ("hook.php", "hash_hmac")):
-            (directory / name).write_text(re.sub(r"host=db;dbname=\w+", address, block_with(text)))
-
-    def execute(self, statement):
-        with MysqlConnection(self.database) as connection:
-            return connection.execute(statement).fetchall()
-
-    def history(self):
-        return [status for (status,) in self.execute("SELECT status FROM history ORDER BY id")]
-
-    def publish(self, statuses):
-        code = "require 'publish.php'; foreach (array_slice($argv, 1) as $status) "
-        command = ["php", "-r", code + "set_status($db, 17, $status);", *statuses]
-        subprocess.run(command, cwd=self._directory, env=clean_environment(SETTINGS), check=True)
-
-    @contextmanager
-    def receiver(self, secret=SECRET):
-        """Yield the URL of the webhook."""
-        address, log = f"127.0.0.1:{free_ports(1)[0]}", self._directory / "php.log"
-        command = ["php", "-d", "display_errors=1", "-S", address, "-t", self._directory]
-        environment = clean_environment(SETTINGS | {"REPLOG_WEBHOOK_SECRET": secret})
-        with log.open("w") as out, subprocess.Popen(command, env=environment, stderr=out) as php:
-            try:
-                wait_until(lambda: "started" in log.read_text(), "PHP is up", explain=log.read_text)
-                yield f"http://{address}/hook.php"
-            finally:
-                php.kill()
-
 
 @pytest.fixture
 def app(mysql, tmp_path):
-    if not shutil.which("php") or b"pdo_mysql" not in subprocess.check_output(["php", "-m"]):
-        assert not REQUIRE_TOOLS, "needs PHP"
-        pytest.skip("needs PHP (apt-get install php-cli php-mysql)")
     return PhpApplication(mysql, tmp_path)
 
 

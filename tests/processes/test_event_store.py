@@ -3,6 +3,7 @@
 import random
 import re
 import shutil
+import sqlite3
 import subprocess
 import sys
 from collections import Counter
@@ -123,20 +124,39 @@ def test_read_model_of_the_guide_counts_once_if_another_worker_overtakes_it(tmp_
         assert run_worker(client.read) == [(11,)]
 
 
+def test_read_model_of_the_guide_counts_once_in_a_file_with_an_unnamed_checkpoint(tmp_path):
+    path = tmp_path / "balances.db"
+    with closing(sqlite3.connect(path)) as db:
+        db.executescript("""
+            CREATE TABLE balances (topic PRIMARY KEY, cents);
+            INSERT INTO balances VALUES ('account-7', 1);
+            CREATE TABLE progress AS SELECT '000000000000001' AS checkpoint;
+        """)
+    entries = [Entry(n, '{"cents": 1}', "account-7").with_checkpoint() for n in (1, 2)]
+
+    def read(after, **_):
+        return (entry for entry in entries if entry.checkpoint > after)
+
+    variables = {"client": SimpleNamespace(read=read)}
+    exec(snippets_of(GUIDE)[1].replace(":memory:", str(path)), variables)
+    with closing(variables["db"]) as db:
+        assert db.execute("SELECT * FROM balances").fetchall() == [("account-7", 2)]
+
+
 def test_read_model_of_the_guide_stops_if_its_database_has_lost_transactions(tmp_path):
     program = snippets_of(GUIDE)[1].replace(":memory:", str(tmp_path / "balances.db"))
     entries = [Entry(n, '{"cents": 1}', "account-7").with_checkpoint() for n in range(1, 1002)]
 
     def read_and_lose_the_first_page(**_):
         yield from entries[:1000]
-        variables["db"].executescript("DELETE FROM balances; UPDATE progress SET checkpoint = ''")
+        variables["db"].executescript("DELETE FROM balances; UPDATE read_models SET checkpoint=''")
         yield from entries[1000:]
 
     variables = {"client": SimpleNamespace(read=read_and_lose_the_first_page)}
     with pytest.raises(RuntimeError, match="lost transactions"):
         exec(program, variables)
     with closing(variables["db"]) as db:
-        assert db.execute("SELECT * FROM progress").fetchall() == [("",)]
+        assert db.execute("SELECT checkpoint FROM read_models").fetchall() == [("",)]
 
 
 def test_command_of_the_guide_stores_nothing_if_the_log_is_replaced_after_its_read(tmp_path):
