@@ -161,7 +161,7 @@ async def test_frame_is_dropped_if_its_link_closes_during_verification(node, mon
 async def test_batches_that_do_not_fit_the_log_are_reported_on_every_open_link(node):
     closed, *peers = [await node.connect() for _ in range(3)]
     closed.connection.abort()
-    await node.events_through(events.LinkClosed(closed.link, ANY))
+    await node.events_through(events.LinkClosed(closed.link, ANY, is_abrupt=True))
     after_a_gap = batch(_frame("one").head, "two")
     assert await node.perform(PersistBatches((after_a_gap,))) == [
         events.PersistRefused(ANY, is_disk_full=False),
@@ -203,7 +203,7 @@ async def test_failed_dial_counts_as_refused_only_if_nothing_listens(node):
 async def test_stopping_node_closes_its_links_and_accepts_no_new_one(node):
     closed, peer, links = await node.connect(), await node.connect(), node.node._links
     closed.connection.abort()
-    await node.events_through(events.LinkClosed(closed.link, ANY))
+    await node.events_through(events.LinkClosed(closed.link, ANY, is_abrupt=True))
     await until(lambda: len(links._incoming_tasks) == len(links._verifiers) == 1, "one is freed")
     await within_deadline(links.close_all())
     assert node.core.events == [events.LinkClosed(peer.link, "the node is stopping")]
@@ -222,7 +222,7 @@ async def test_clock_skew_of_a_peer_is_observed_before_its_link_is_forgotten(nod
     monkeypatch.setattr(node.node._retention, "observe", observe)
     await peer.send(Heartbeat(1, time_ms=now_ms() + hour_ms))
     peer.connection.abort()
-    await node.events_through(events.LinkClosed(peer.link, ANY))
+    await node.events_through(events.LinkClosed(peer.link, ANY, is_abrupt=True))
     assert skews_ms == [(pytest.approx(hour_ms, rel=0.1), [])]
 
 
