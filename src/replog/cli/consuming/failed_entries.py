@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 import replog
 from replog.cli.nodes.node_client import NodeClient
+from replog.cli.nodes.node_reports import ClusterReport
 from replog.cli.output import CommandError, format_count
 from replog.core.consumers import FAILED_ENTRIES_MAX
 from replog.core.text import printable
@@ -58,9 +59,12 @@ def find_held_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
 
 def fetch_topic(node: NodeClient, group: FailedGroup) -> str | None:
     """Return a group's topic, or None if it has none or the entry cannot be read."""
-    # Retention deletes the newest entry last.
-    with suppress(replog.ClientError, CommandError):
-        return node.client.get(max([group.first_id, *group.waiting_ids]), details=True).topic
+    entry_id = max([group.first_id, *group.waiting_ids])  # Retention deletes this one last.
+    with suppress(CommandError):
+        # Unlike a read by id, this also works with a token that is limited to some topics.
+        view = node.fetch(f"/cluster?self=1&from={entry_id}&last=1&cut=0", ClusterReport)
+        entries = (entry for row in view.nodes for entry in row.entries or ())
+        return next((entry.topic for entry in entries if entry.id == entry_id), None)
     return None
 
 
