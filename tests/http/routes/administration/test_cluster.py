@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 
 import pytest
+from msgspec import UNSET
 
 from replog.credentials.tokens import Right, TokenIdentity, parse_roles
 from replog.http.routes.administration.cluster import (
@@ -156,8 +157,8 @@ def test_events_include_full_disks_and_elections_of_every_node():
 @pytest.mark.parametrize(
     ("roles", "sees_storage", "owner"),
     [
-        ("monitor", True, None),
-        ("admin", True, None),
+        ("monitor", True, UNSET),
+        ("admin", True, UNSET),
         ("read,consume:acme/", True, "acme"),
         ("read:acme/,consume:acme/", False, "acme"),
     ],
@@ -165,7 +166,7 @@ def test_events_include_full_disks_and_elections_of_every_node():
 def test_roles_decide_who_sees_storage_and_whose_consumers_may_change(roles, sees_storage, owner):
     view = ClusterView((NodeView("a", storage=StorageView(1, 2, "every entry is kept")),))
     redacted = redact_view(TokenIdentity("acme", parse_roles(roles)), view)
-    assert (redacted.nodes[0].storage is not None) is sees_storage
+    assert (redacted.nodes[0].storage is not UNSET) is sees_storage
     assert redacted.consumer_owner == owner
 
 
