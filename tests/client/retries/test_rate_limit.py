@@ -8,7 +8,9 @@ import httpx2
 import pytest
 
 from replog import Client, ClosedError, InDoubtError, RateLimitedError
+from replog.client.retries.backoff import BACKOFF_S_MAX
 from replog.client.wire import PROBLEM_JSON, NodeResponse
+from tests.client.append_responses import BROKEN
 from tests.client.stepper import A, B, Pause, Stepper, fields, health
 
 STORED = NodeResponse(
@@ -27,7 +29,7 @@ def limited(after_s):
     return problem("rate-limited", 429, after_s)
 
 
-def append(client, responses, **options):
+def append(client, responses, *, last_id=0, **options):
     """Run an append whose attempts get these responses, and return the attempts."""
     call, outcome, attempts = client.calls.append("x", **options), None, []
     while True:
@@ -38,7 +40,7 @@ def append(client, responses, **options):
         if isinstance(effect, Pause):
             client.now, outcome = client.now + effect.seconds, None
         elif effect.request.body is None:
-            outcome = health(0)
+            outcome = health(last_id)
         else:
             outcome = responses[len(attempts)]
             attempts.append(effect)
@@ -98,3 +100,24 @@ def test_refused_retry_leaves_the_append_in_doubt(refusals):
 def test_append_with_its_own_retry_time_keeps_its_timeout_for_the_write_concern():
     attempts = append(Stepper(A, retry_for_s=0), [limited(20), STORED], timeout=1, retry_for=5)
     assert fields(attempts[1])["timeout"] == 1
+
+
+def test_wait_for_the_limit_counts_towards_the_timeout():
+    attempts = append(Stepper(A), [limited(20), STORED], timeout=20.5)
+    assert fields(attempts[1])["timeout"] == 0.5
+
+
+def test_append_pauses_even_if_the_node_names_no_time():
+    client = Stepper(A)
+    append(client, [limited(0), STORED])
+    assert client.now == BACKOFF_S_MAX
+
+
+@pytest.mark.parametrize(
+    ("failures", "expected"),
+    [([limited(1), BROKEN], "500"), ([BROKEN, limited(1)], "0")],
+    ids=["not in doubt", "in doubt"],
+)
+def test_wait_renews_the_id_that_a_retry_names_only_if_nothing_may_be_stored(failures, expected):
+    *_, retry = append(Stepper(A), [*failures, STORED], last_id=500)
+    assert dict(retry.request.headers)["Replog-Retry-After-Id"] == expected

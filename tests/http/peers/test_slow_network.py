@@ -19,19 +19,20 @@ from replog.http.problems import HttpError
 from replog.http.responses import CompleteResponse
 from replog.http.routes.administration.cluster import ClusterReporter, parse_cluster_query
 from replog.node.monitoring.status import Role
-from tests.http.virtual_time import elapsed_s
+from tests.support.virtual_time import elapsed_s
 
 ROUND_TRIP_S = 0.3
 REQUEST = ForwardedRequest("GET", "/")
 
 
 @pytest.fixture
-def node():
+def node(tmp_path):
     return SimpleNamespace(
         role=Role.SECONDARY,
         has_failover=True,
         master_url="master",
         peer_url=str,
+        data_dir=str(tmp_path),
         roster=(),
         readiness=tuple,
         election_timeout_s=1.6,

@@ -16,11 +16,16 @@ class SkippingSelector(selectors.SelectSelector):
         return []
 
 
-def elapsed_s(scenario):
-    """Run the coroutine function `scenario` from the time 0, and return the time at its end."""
+def new_event_loop():
+    """Return a loop whose time starts at 0."""
     selector = SkippingSelector()
     loop = asyncio.SelectorEventLoop(selector)
     loop.time = lambda: selector.now
-    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+    return loop
+
+
+def elapsed_s(scenario):
+    """Run the coroutine function `scenario` on a new loop, and return the time at its end."""
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(scenario())
-    return selector.now
+        return runner.get_loop().time()
