@@ -13,22 +13,27 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from threading import Event
+from unittest.mock import patch
 
 from PIL import Image
 from playwright.sync_api import Page, expect, sync_playwright
 
-from replog import Client
+from replog import Client, Entry
 from tests.support.old_log import OldEntry, OldLog
 
 IMAGES = Path(__file__).with_name("images")
 COLOURS = 200
+NODES = ("master", "secondary-1", "secondary-2")
 SIZE = {"width": 1280, "height": 800}
 
 
@@ -118,6 +123,38 @@ def picture_searches(page: Page, url: str) -> None:
     picture(page, "console-chart")
 
 
+def picture_consumers(page: Page, url: str) -> None:
+    """Make the picture of the Consumers view, with consumers that fail in different ways."""
+    stop = Event()
+
+    def refuse(error: Exception, *ids: int) -> Callable[[Entry], None]:
+        def handle(entry: Entry) -> None:
+            if entry.id in ids:
+                raise error
+
+        return handle
+
+    with (
+        patch("socket.gethostname", lambda: "app-1"),
+        Client(url) as client,
+        ThreadPoolExecutor(4) as pool,
+    ):
+        client.set_consumer("backup:offsite", 1996)
+        client.set_consumer("monthly-report", 1201)
+        start = partial(pool.submit, client.consume, if_new=1800, stop=stop)
+        start("search-index", refuse(ValueError()))
+        start("mailer", refuse(ValueError("the address has no domain"), 1843), tries=1)
+        start("warehouse", refuse(TimeoutError("no response within 30 s"), 1931), tries=None)
+        start("crm", refuse(LookupError("unknown customer"), 1876), order_per_topic=True)
+        try:
+            page.goto(f"{url}/console#consumers")
+            expect(page.locator(".age", has_text="stored")).to_have_count(3, timeout=30_000)
+            expect(page.locator(".consumer", has_text="no lag")).to_have_count(3, timeout=30_000)
+            picture(page, "console-consumers")
+        finally:
+            stop.set()
+
+
 def main(port: int) -> None:
     """Make all pictures."""
     IMAGES.mkdir(exist_ok=True)
@@ -129,10 +166,17 @@ def main(port: int) -> None:
         log = ShopLog(
             entries=20_000, users=8, age=timedelta(days=29), end=datetime(2026, 12, 24, tzinfo=UTC)
         )
-        log.write(*(Path(data_dir, name) for name in ("master", "secondary-1", "secondary-2")))
+        log.write(*(Path(data_dir, name) for name in NODES))
         with cluster(port, data_dir) as url:
             page = browser.new_page(viewport=SIZE, color_scheme="light")
             picture_searches(page, url)
+            page.close()
+        end = datetime.now(UTC) - timedelta(hours=6)  # `ShopLog` moves times by up to 5.2 hours.
+        recent = ShopLog(entries=2000, segments=2, age=timedelta(days=1), end=end)
+        recent.write(*(Path(data_dir, "recent", name) for name in NODES))
+        with cluster(port, f"{data_dir}/recent") as url:
+            page = browser.new_page(viewport=SIZE | {"height": 680}, color_scheme="light")
+            picture_consumers(page, url)
             page.close()
         with cluster(port, data_dir, "--fresh", "--failover", "new") as url:
             page = browser.new_page(viewport=SIZE, color_scheme="light")

@@ -54,3 +54,6 @@ export function linkTogglingColumn(path) {
 }
 
 export const absoluteLink = link => location.origin + location.pathname + link
+
+/** Return the URL by which this browser reaches the node, for the option `--url` of a command. */
+export const nodeUrl = () => absoluteLink('').replace(/\/console\/?$/, '')

@@ -22,6 +22,31 @@ export function replaceLinks(element, children) {
   links[Math.min(index, links.length - 1)]?.focus({ preventScroll: true })
 }
 
+export const cloneTemplate = selector => find(selector).content.firstElementChild.cloneNode(true)
+
+const childrenByKey = new WeakMap() // for each parent that `drawList` has filled
+
+/**
+ * Give `parent` one child for each item. A child is made by `create(item)`, updated by
+ * `draw(child, item)`, and lasts as long as its `key(item)`, so it keeps the focus and a selection.
+ */
+export function drawList(parent, items, { key, create, draw }) {
+  const focused = document.activeElement
+  const old = childrenByKey.get(parent) ?? new Map()
+  const children = new Map(items.map(item => [key(item), old.get(key(item)) ?? create(item)]))
+  childrenByKey.set(parent, children)
+  for (const [oldKey, child] of old) if (!children.has(oldKey)) child.remove()
+  items.forEach((item, index) => {
+    const child = children.get(key(item))
+    if (parent.children[index] !== child) parent.insertBefore(child, parent.children[index] ?? null)
+    draw(child, item)
+  })
+  if (focused === document.activeElement) return
+  // A child loses the focus when it moves. If it is gone, the keyboard continues from nearby.
+  const target = focused.isConnected ? focused : parent.closest('[tabindex]')
+  target?.focus({ preventScroll: true })
+}
+
 /** Copy `text`, and confirm that on `button`. Without HTTPS, a page may lack clipboard access. */
 export async function copyText(button, text) {
   try {

@@ -30,6 +30,21 @@ export const formatCount = number =>
   number == null ? '–' : String(number).replace(/\B(?=(\d{3})+$)/g, ',')
 export const formatEntries = number => (number === 1 ? '1 entry' : `${formatCount(number)} entries`)
 
+/** Format a size in decimal units, with two or three digits. */
+export function formatBytes(bytes) {
+  const units = ['B', 'KB', 'MB', 'GB', 'TB', 'PB']
+  let size = bytes
+  for (; size >= 999.5 && units.length > 1; units.shift()) size /= 1000
+  return `${size.toFixed(size < 9.95 && units[0] !== 'B' ? 1 : 0)} ${units[0]}`
+}
+
+/** Format an age in its largest unit of which there are at least two. */
+export function formatAge(ms) {
+  const units = { days: 86_400e3, h: 3600e3, min: 60e3 }
+  const [unit, unitMs] = Object.entries(units).find(([, size]) => ms >= 2 * size) ?? ['s', 1000]
+  return `${formatCount(Math.floor(ms / unitMs))} ${unit}`
+}
+
 export function formatDuration(ms) {
   if (ms == null) return '–'
   if (ms < 0.95) return `${Math.max(0.1, ms).toFixed(1)} ms`

@@ -1,0 +1,36 @@
+// Reads the errors by which `--order-per-topic` marks the entries that wait behind a failed one.
+//
+// `replog.client.consumer.waiting` defines the format, and a test compares the two.
+
+const LIST_FULL_PREFIX = 'the list is full; '
+const WAITING_PATTERN = new RegExp(`^(${LIST_FULL_PREFIX})?waits for entry ([1-9][0-9]{0,15})$`)
+export const FAILED_ENTRIES_MAX = 100
+
+/** Return the id that an entry with this error waits for, or null if it has itself failed. */
+export const parseWaiting = error => Number(WAITING_PATTERN.exec(error)?.[2]) || null
+
+/**
+ * Divide a consumer's `failed` into groups of `{ id, error, waitingIds }`, oldest first.
+ *
+ * `id` is attempted next. Its error can still name an entry that has left the list.
+ */
+export function groupFailed(failed) {
+  const ids = Object.keys(failed)
+    .map(Number)
+    .sort((a, b) => a - b)
+  const roots = new Map()
+  const groups = new Map()
+  for (const id of ids) {
+    const namedId = parseWaiting(failed[id])
+    const root = namedId ? (roots.get(namedId) ?? namedId) : id
+    roots.set(id, root)
+    if (groups.has(root)) groups.get(root).waitingIds.push(id)
+    else groups.set(root, { id, error: failed[id], waitingIds: [] })
+  }
+  return [...groups.values()]
+}
+
+/** Return whether the list of failed entries is full, or was when the consumer last reported. */
+export const isListFull = ({ failed, last_error }) =>
+  Object.keys(failed).length >= FAILED_ENTRIES_MAX ||
+  Boolean(last_error?.startsWith(LIST_FULL_PREFIX))

@@ -1,0 +1,71 @@
+"""The console and the client read the errors of waiting entries alike."""
+
+import json
+import random
+import shutil
+import subprocess
+from importlib.resources import files
+
+from replog.client.consumer.waiting import (
+    LIST_FULL_PREFIX,
+    describe_waiting,
+    group_failed,
+    parse_waiting,
+)
+from replog.core.consumers import FAILED_ENTRIES_MAX
+from tests.support.tools import needs
+
+pytestmark = needs("node")
+
+SCRIPT = """
+import { readFileSync } from 'node:fs'
+import * as waiting from './waiting.mjs'
+console.log(JSON.stringify(JSON.parse(readFileSync(0, 'utf8')).map(input => %s)))
+"""
+
+
+def evaluate(directory, expression, inputs):
+    """Return the value of a JavaScript expression for each `input`."""
+    shutil.copy(files("replog.http") / "console" / "waiting.js", directory / "waiting.mjs")
+    (directory / "main.mjs").write_text(SCRIPT % expression)
+    command = ["node", directory / "main.mjs"]
+    return json.loads(subprocess.check_output(command, input=json.dumps(inputs), text=True))
+
+
+def test_same_errors_count_as_waiting(tmp_path):
+    errors = [
+        f"{before}{describe_waiting(entry_id)}{after}"
+        for before in ("", LIST_FULL_PREFIX, 2 * LIST_FULL_PREFIX, "ValueError: ", "\n")
+        for entry_id in (1, 17, 2**53, 10**16, 0, -1, "017", "٣", "")
+        for after in ("", " ", "\n", "x")
+    ]
+    expected = list(map(parse_waiting, errors))
+    assert set(expected) == {None, 1, 17, 2**53}
+    assert evaluate(tmp_path, "waiting.parseWaiting(input)", errors) == expected
+
+
+def test_same_entries_form_a_group(tmp_path):
+    rng = random.Random(1)
+    lists = [
+        {
+            entry_id: rng.choice(["", "status 400", describe_waiting(rng.randint(1, entry_id))])
+            for entry_id in rng.sample(range(1, 15), rng.randint(0, 12))
+        }
+        for _ in range(300)
+    ]
+    expected = list(map(group_failed, lists))
+    assert any(len(group) > 2 for groups in expected for group in groups)
+    expression = "waiting.groupFailed(input).map(group => [group.id, ...group.waitingIds])"
+    assert evaluate(tmp_path, expression, lists) == expected
+
+
+def test_list_is_full_at_the_limit_or_if_the_consumer_says_so(tmp_path):
+    consumers = [
+        {"failed": dict.fromkeys(range(count), ""), "last_error": error}
+        for count, error in (
+            (FAILED_ENTRIES_MAX - 1, None),
+            (FAILED_ENTRIES_MAX, None),
+            (1, f"{LIST_FULL_PREFIX}status 400"),
+        )
+    ]
+    assert evaluate(tmp_path, "waiting.isListFull(input)", consumers) == [False, True, True]
