@@ -31,6 +31,10 @@ class FailedGroup:
     has_failed: bool
     waiting_ids: list[int]
 
+    @property
+    def ids(self) -> list[int]:
+        return [self.first_id, *self.waiting_ids]
+
     def describe(self, topic: str | None) -> str:
         name = f"entry {self.first_id}" + ("" if topic is None else f" of {printable(topic)}")
         state = f"has failed ({describe_error(self.error)})" if self.has_failed else "is next"
@@ -59,7 +63,7 @@ def find_held_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
 
 def fetch_topic(node: NodeClient, group: FailedGroup) -> str | None:
     """Return a group's topic, or None if it has none or the entry cannot be read."""
-    entry_id = max([group.first_id, *group.waiting_ids])  # Retention deletes this one last.
+    entry_id = group.ids[-1]  # Retention deletes this one last.
     with suppress(CommandError):
         # Unlike a read by id, this also works with a token that is limited to some topics.
         view = node.fetch(f"/cluster?self=1&from={entry_id}&last=1&cut=0", ClusterReport)
