@@ -13,6 +13,7 @@ from replog.storage.search.search import SearchFilter, scan
 from tests.storage.logs import append, open_log
 
 PIECES = ("n", "\n", "\\", '"', "ü", "\x01", "u0001", "id", "1", "}", "word", "Ü", "ß", "Word", "É")
+PIECES += ("\x1f", "f")
 TEXTS = (*PIECES, "\\n", "message", "sag", "SS", "01", ":1", "1,", "{", "d", '"}', 'n"', None)
 AUTHORS = ("ada", "ad", 'b"en', None)
 
