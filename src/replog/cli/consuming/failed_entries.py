@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Protocol
 
 import replog
 from replog.cli.nodes.node_client import NodeClient
@@ -13,8 +14,11 @@ from replog.cli.output import CommandError, format_count
 from replog.core.consumers import FAILED_ENTRIES_MAX
 from replog.core.text import printable
 
-Suggest = Callable[..., str]
-"""Formats a command, like `NodeClient.suggest`."""
+
+class Suggest(Protocol):
+    """Formats a command, like `NodeClient.suggest`."""
+
+    def __call__(self, name: str, *arguments: object) -> str: ...
 
 
 @dataclass(frozen=True, slots=True)
