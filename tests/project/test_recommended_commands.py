@@ -112,7 +112,9 @@ def argument_warnings(text: str) -> Iterator[str]:
         if command := COMMAND.commands.get(match["name"]):
             expanded = re.sub(r"\$\{.*?\}|\$\w*|(?<= )~", VALUE, match["arguments"])
             words = shlex.split(expanded.partition(". ")[0].rstrip("\\"))
-            with command.make_context(match["name"], words, resilient_parsing=True) as context:
+            # The shared command caches its help option, so it needs the settings that define `-h`.
+            settings = {**COMMAND.context_settings, "resilient_parsing": True}
+            with command.make_context(match["name"], words, **settings) as context:
                 warnings = check_arguments(context)
                 if ":" in (roles := context.params.get("roles") or ""):
                     warnings.append(describe_mixed_roles(parse_roles(roles)))
