@@ -8,6 +8,7 @@ options         the write concern, timeout, idempotency key, condition and topic
 rate_limit      limits the bytes per minute of each token with a topic prefix
 schemas         describes the body in the OpenAPI document
 forwarding      sends an append to the master, and retries it with an idempotency key
+retries         decides after each attempt whether to respond, retry or give up
 step_down       asks the next master about an append that was in progress when this one stepped down
 acks            `GET /logs/{id}/acks`
 append_request  a validated append
