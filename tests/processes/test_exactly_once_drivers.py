@@ -1,0 +1,380 @@
+"""`consume_exactly_once` with each database and library. `test_exactly_once` has its rules."""
+
+import signal
+import sqlite3
+import subprocess
+import sys
+import uuid
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+import asyncpg
+import psycopg
+import pytest
+import sqlalchemy
+from sqlalchemy import orm
+
+from replog import AsyncClient, CheckpointError, Client
+from replog.client.consumer.checkpoint_table import CREATE_TABLE
+from tests.outbox.guide import create_database
+from tests.processes import exactly_once_consumer
+from tests.processes.exactly_once_consumer import connect_mysql, execute, to_sqlalchemy_url
+from tests.support.cluster import ProcessCluster, clean_environment
+from tests.support.mysql import MysqlConnection, MysqlServer
+from tests.support.postgres import PostgresServer
+from tests.support.waiting import DEADLINE_S, STARTUP_DEADLINE_S, wait_until, within_deadline
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[2]
+
+
+class Database:
+    """A new database with the table `work`, whose column `n` gives the order of the rows."""
+
+    def __init__(self, url, connect, serial):
+        self.url, self._connect = url, connect
+        self.execute(f"CREATE TABLE work (n {serial}, consumer TEXT, message TEXT)")
+
+    def execute(self, *statements):
+        with closing(self._connect()) as connection:
+            cursor = [connection.execute(one) for one in statements][-1]
+            return list(cursor.fetchall()) if cursor.description else None
+
+    def work(self, name):
+        rows = self.execute(f"SELECT message FROM work WHERE consumer = '{name}' ORDER BY n")
+        return "".join(message for (message,) in rows)
+
+    def lose(self, message, previous_id):
+        """Undo the transactions of the last entry, while all connections stay open."""
+        self.execute(
+            "BEGIN",
+            f"DELETE FROM work WHERE message = '{message}'",
+            f"UPDATE replog_checkpoints SET checkpoint = '{previous_id}'",
+            "COMMIT",
+        )
+
+
+@pytest.fixture(scope="module")
+def postgres_server():
+    with PostgresServer() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def mysql_server():
+    with MysqlServer() as server:
+        yield server
+
+
+@pytest.fixture
+def sqlite(tmp_path):
+    path = tmp_path / "app.db"
+    connect = partial(sqlite3.connect, path, isolation_level=None, timeout=DEADLINE_S)
+    return Database(f"sqlite:///{path}", connect, "INTEGER PRIMARY KEY")
+
+
+@pytest.fixture
+def postgres(postgres_server):
+    url = create_database(postgres_server.url)
+    return Database(url, partial(psycopg.connect, url, autocommit=True), "SERIAL")
+
+
+@pytest.fixture
+def mysql(mysql_server):
+    url = mysql_server.create_database()
+    return Database(url, partial(MysqlConnection, url), "SERIAL")
+
+
+# --- faults -------------------------------------------------------------------------------------
+
+
+class Consumers:
+    """One consumer for each driver. They share a database, and a cluster with failover."""
+
+    def __init__(self, stack, directory, database, drivers):
+        self._stack, self._database, self._drivers = stack, database, drivers
+        self._output = directory / "consumers.log"
+        self.cluster = stack.enter_context(ProcessCluster(directory, failover=True))
+        self.cluster.start_all().wait_voting()
+        self.client = stack.enter_context(Client(self.cluster.urls, retry_for=DEADLINE_S))
+
+    def start(self, **variables):
+        environment = clean_environment({"REPLOG_URL": ",".join(self.cluster.urls), **variables})
+        processes = []
+        with self._output.open("a") as output:
+            for driver in self._drivers:
+                command = [
+                    sys.executable,
+                    exactly_once_consumer.__file__,
+                    driver,
+                    self._database.url,
+                ]
+                process = subprocess.Popen(command, env=environment, stderr=output)
+                self._stack.enter_context(process)
+                self._stack.callback(process.kill)
+                processes.append(process)
+        return processes
+
+    def wait(self, condition, what):
+        wait_until(condition, what, deadline_s=STARTUP_DEADLINE_S, explain=self._output.read_text)
+
+    def expect(self, messages):
+        def work():
+            return {name: self._database.work(name) for name in self._drivers}
+
+        self.wait(lambda: all(messages[-1] in one for one in work().values()), "all have caught up")
+        assert work() == dict.fromkeys(self._drivers, messages)
+
+    def survive_kills(self):
+        """Kill each consumer in the transaction of entry 2, and then the master."""
+        self.client.append_many(["a", "b", "c"])
+        victims = self.start(DIE_AT="b")
+        self.wait(lambda: all(one.poll() is not None for one in victims), "they are killed")
+        assert {one.returncode for one in victims} == {-signal.SIGKILL}, self._output.read_text()
+        self.expect("a")
+        self.cluster.kill(self.cluster.current_master())
+        self.start()
+        self.expect("abc")
+
+    def append_during_outage(self, message):
+        self.client.append(message)
+        self.wait(
+            lambda: not any(one.holder for one in self.client.consumers()),
+            "they release the leases",
+        )
+
+
+@pytest.fixture
+def consumers_of(tmp_path):
+    with ExitStack() as stack:
+        yield partial(Consumers, stack, tmp_path)
+
+
+def test_sqlite_gets_each_entry_once_despite_kills_and_lost_transactions(sqlite, consumers_of):
+    consumers = consumers_of(sqlite, ["sqlite3", "session", "django"])
+    consumers.survive_kills()
+    sqlite.lose("c", previous_id=2)
+    consumers.client.append("d")
+    consumers.expect("abcd")
+
+
+def test_postgres_gets_each_entry_once_despite_kills_a_crash_and_a_failover(
+    postgres_server, postgres, consumers_of
+):
+    drivers = ["psycopg-pool", "engine", "django", "async-psycopg", "asyncpg", "async-session"]
+    consumers = consumers_of(postgres, drivers)
+    consumers.survive_kills()
+    postgres_server.copy_to_standby()
+    with postgres_server.stopped():
+        consumers.append_during_outage("d")
+    consumers.expect("abcd")
+    postgres_server.fail_over()
+    assert postgres.work("engine") == "abc"
+    consumers.client.append("e")
+    consumers.expect("abcde")
+
+
+def test_mysql_gets_each_entry_once_despite_kills_a_crash_and_lost_transactions(
+    mysql_server, mysql, consumers_of
+):
+    consumers = consumers_of(mysql, ["pymysql", "session", "django"])
+    consumers.survive_kills()
+    mysql_server.kill()
+    try:
+        consumers.append_during_outage("d")
+    finally:
+        mysql_server.start()
+    consumers.expect("abcd")
+    mysql.lose("d", previous_id=3)
+    consumers.client.append("e")
+    consumers.expect("abcde")
+
+
+# --- mistakes -----------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def client(tmp_path_factory):
+    with (
+        ProcessCluster(tmp_path_factory.mktemp("node"), secondaries=0) as cluster,
+        Client(cluster.start_all().urls) as connected,
+    ):
+        connected.append_many(["a", "b"])
+        yield connected
+
+
+@pytest.fixture(scope="module")
+def node_url(client):
+    return client.status().master.url
+
+
+def insertion(message):
+    return f"INSERT INTO work (consumer, message) VALUES ('test', '{message}')"
+
+
+def record(entry, db):
+    execute(db, insertion(entry.message))
+
+
+def catch_up(client, transaction, handle=record, name=None):
+    name = name or uuid.uuid4().hex
+    client.consume_exactly_once(name, handle, transaction=transaction, until_now=True)
+
+
+def test_autocommit_and_a_missing_commit_are_refused(client, postgres, mysql):
+    engine = sqlalchemy.create_engine(
+        to_sqlalchemy_url(postgres.url), poolclass=sqlalchemy.NullPool
+    )
+    for transaction, error in [
+        (lambda: closing(psycopg.connect(postgres.url)), "after creating it"),
+        (lambda: psycopg.connect(postgres.url, autocommit=True), "does not roll back"),
+        (lambda: closing(psycopg.connect(postgres.url)), "does not commit"),
+        (engine.connect, "does not commit"),
+        (orm.sessionmaker(engine), "does not commit"),
+        (engine.execution_options(isolation_level="AUTOCOMMIT").begin, "does not roll back"),
+        (lambda: connect_mysql(mysql.url), "does not commit"),
+        (lambda: connect_mysql(mysql.url, autocommit=True), "does not roll back"),
+    ]:
+        with pytest.raises(CheckpointError, match=error):
+            catch_up(client, transaction)
+    for database in (postgres, mysql):
+        assert database.work("test") == ""
+        assert database.execute("SELECT * FROM replog_checkpoints") == []
+
+
+def test_mysql_refuses_myisam_and_names_that_differ_only_in_case(client, mysql):
+    @contextmanager
+    def transaction():
+        with connect_mysql(mysql.url) as db:
+            yield db
+            db.commit()
+
+    catch_up(client, transaction, name="Billing")
+    with pytest.raises(CheckpointError, match="rename one"):
+        catch_up(client, transaction, name="billing")
+    mysql.execute("ALTER TABLE replog_checkpoints ENGINE = MyISAM")
+    with pytest.raises(CheckpointError, match="InnoDB"):
+        catch_up(client, transaction)
+    assert mysql.work("test") == "ab"
+
+
+def test_documented_grants_suffice_and_a_missing_one_ends_the_call(client, postgres):
+    postgres.execute(
+        CREATE_TABLE,
+        "CREATE ROLE worker LOGIN PASSWORD 'x'",
+        "REVOKE CREATE ON SCHEMA public FROM public",
+        "GRANT ALL ON work, work_n_seq TO worker",
+        "GRANT SELECT, UPDATE, DELETE ON replog_checkpoints TO worker",
+    )
+    connect = partial(psycopg.connect, postgres.url, user="worker", password="x")
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        catch_up(client, connect)
+    postgres.execute("GRANT INSERT ON replog_checkpoints TO worker")
+    catch_up(client, connect)
+    assert postgres.work("test") == "ab"
+
+
+def test_entry_is_retried_if_the_handler_catches_an_error_that_aborts_it(client, postgres):
+    statements = ["SELECT 1 / 0"]
+
+    def catch_error_once(entry, db):
+        record(entry, db)
+        with suppress(psycopg.errors.DivisionByZero):
+            db.execute(statements.pop() if statements else "SELECT 1")
+
+    catch_up(client, partial(psycopg.connect, postgres.url), catch_error_once)
+    assert postgres.work("test") == "ab"
+
+
+# --- the program's own open transaction ---------------------------------------------------------
+
+
+def assert_refused_untouched(client, database, transaction, commit):
+    with pytest.raises(CheckpointError, match="left untouched"):
+        catch_up(client, transaction)
+    assert database.work("test") == ""
+    commit()
+    assert database.work("test") == "!"
+
+
+@pytest.mark.parametrize("has_savepoint", [False, True])
+def test_open_transaction_of_psycopg_is_left_untouched(client, postgres, has_savepoint):
+    @contextmanager
+    def savepoint():
+        with db.transaction():
+            yield db
+
+    with psycopg.connect(postgres.url) as db:
+        db.execute(insertion("!"))
+        transaction = savepoint if has_savepoint else lambda: db
+        assert_refused_untouched(client, postgres, transaction, db.commit)
+        catch_up(client, savepoint)
+    assert postgres.work("test") == "!ab"
+
+
+def test_open_transaction_of_pymysql_is_left_untouched(client, mysql):
+    with connect_mysql(mysql.url) as db:
+        execute(db, insertion("!"))
+        assert_refused_untouched(client, mysql, lambda: db, db.commit)
+
+
+def test_open_transaction_that_a_session_would_join_is_left_untouched(client, postgres):
+    engine = sqlalchemy.create_engine(
+        to_sqlalchemy_url(postgres.url), poolclass=sqlalchemy.NullPool
+    )
+    with engine.connect() as db:
+        db.exec_driver_sql(insertion("!"))
+        assert_refused_untouched(client, postgres, orm.sessionmaker(db).begin, db.commit)
+
+
+async def test_open_transaction_of_asyncpg_is_left_untouched(node_url, postgres):
+    @asynccontextmanager
+    async def transaction():
+        async with db.transaction():
+            yield db
+
+    async def handle(entry, connection):
+        await connection.execute(insertion(entry.message))
+
+    db = await asyncpg.connect(postgres.url)
+    try:
+        async with AsyncClient(node_url) as client, db.transaction():
+            await db.execute(insertion("!"))
+            call = client.consume_exactly_once("asyncpg", handle, transaction=transaction)
+            with pytest.raises(CheckpointError, match="left untouched"):
+                await within_deadline(call)
+            assert postgres.work("test") == ""
+    finally:
+        await db.close()
+    assert postgres.work("test") == "!"
+
+
+DJANGO_PROGRAM = f"""
+import sys
+import pytest
+from django.db import connection, transaction
+from replog import CheckpointError, Client
+from tests.processes.exactly_once_consumer import set_up_django
+
+def work_and_consume():
+    connection.cursor().execute("{insertion("!")}")
+    with pytest.raises(CheckpointError, match="left untouched"):
+        Client(sys.argv[2]).consume_exactly_once("django", print, transaction=transaction.atomic)
+
+set_up_django(sys.argv[1])
+with transaction.atomic():
+    work_and_consume()
+transaction.set_autocommit(False)
+work_and_consume()
+transaction.commit()
+work_and_consume()
+transaction.rollback()
+"""
+
+
+def test_open_transaction_of_django_is_left_untouched(node_url, postgres):
+    command = [sys.executable, "-c", DJANGO_PROGRAM, postgres.url, node_url]
+    subprocess.run(command, cwd=ROOT, check=True, timeout=DEADLINE_S)
+    assert postgres.work("test") == "!!"
