@@ -107,7 +107,10 @@ def tls_url(tls_server, certificates, monkeypatch):
     return tls_server.url
 
 
-@pytest.mark.parametrize("query", ["ssl-mode=REQUIRED", "ssl-mode=VERIFY_CA", "sslaccept=strict"])
+@pytest.mark.parametrize(
+    "query",
+    ["ssl-mode=REQUIRED", "ssl-mode=VERIFY_CA", "sslaccept=strict", "driverOptions[1009]=ca.pem"],
+)
 def test_url_that_asks_for_tls_never_falls_back_to_plain_text(mysql, query):
     assert not is_encrypted(mysql.url)
     with pytest.raises(DatabaseError, match="enable TLS"):
@@ -121,6 +124,7 @@ def test_url_that_asks_for_tls_never_falls_back_to_plain_text(mysql, query):
         *(f"ssl-mode={mode}" for mode in ("DISABLED", "PREFERRED", "REQUIRED")),
         *(f"ssl-mode={mode}&ssl-ca=ca.pem" for mode in ("VERIFY_CA", "VERIFY_IDENTITY")),
         "sslcert=ca.pem&sslaccept=strict",
+        "driverOptions[1009]=ca.pem",
     ],
 )
 def test_connection_is_encrypted_unless_the_url_disables_tls(tls_url, query):

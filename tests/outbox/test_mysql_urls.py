@@ -18,7 +18,9 @@ from tests.cli.runner import invoke
         ("mysql+pymysql://app@db/shop?ssl_disabled=false", TlsMode.PREFERRED),
         ("mysql+pymysql://app@db/shop?ssl_check_hostname=false", TlsMode.REQUIRED),
         ("mysql://app@db/shop?driverOptions[1002]=DO+1&driverOptions[1013]=0", TlsMode.PREFERRED),
-        ("mysql://app@db/shop?driverOptions[1009]=ca.pem&ssl-mode=REQUIRED", TlsMode.REQUIRED),
+        ("mysql://app@db/shop?driverOptions[1009]=&driverOptions[1014]=0", TlsMode.PREFERRED),
+        ("mysql://app@db/shop?driverOptions[1009]=ca.pem", TlsMode.REQUIRED),
+        ("mysql://app@db/shop?driverOptions%5B1014%5D=1&ssl-mode=PREFERRED", TlsMode.REQUIRED),
         ("jdbc:mysql://app@db/shop?useSSL=false", TlsMode.DISABLED),
         ("jdbc:mysql://app@db/shop?useSSL=true&verifyServerCertificate=true", TlsMode.VERIFY_CA),
         ("jdbc:mariadb://app@db/shop?useSsl=true", TlsMode.VERIFY_IDENTITY),
@@ -30,6 +32,26 @@ def test_strongest_tls_parameter_decides(url, mode):
 
 def test_name_is_verified_whenever_the_public_authorities_are_trusted():
     assert parse_mysql_url("mysql://app@db/shop?ssl-mode=VERIFY_CA").tls.check_hostname
+
+
+@pytest.mark.parametrize(
+    ("query", "is_expected"),
+    [
+        ("driverOptions[1009]=ca.pem", True),
+        ("driverOptions[1009]=ca.pem&ssl-mode=REQUIRED", False),
+        ("driverOptions[1009]=ca.pem&ssl-mode=VERIFY_IDENTITY", False),
+        ("driverOptions[1014]=0", False),
+    ],
+)
+def test_relay_warns_that_doctrines_options_alone_do_not_verify_the_server(
+    query, is_expected, monkeypatch
+):
+    monkeypatch.setattr("replog.outbox.relay.GIVE_UP_AFTER_S", 0)
+    monkeypatch.setattr("signal.signal", lambda *_: None)  # The handler would outlive the command.
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    url = f"mysql://app@{address}/shop?{query}"
+    result = invoke("outbox", url, "--init", "--url", f"http://{address}")
+    assert ("does not verify the server" in result.stderr) == is_expected
 
 
 def test_password_comes_from_the_environment_unless_the_url_has_one(monkeypatch):
@@ -58,8 +80,6 @@ def test_password_comes_from_the_environment_unless_the_url_has_one(monkeypatch)
         ("mysql://app@HOST/shop?ssl-mode=REQUIERD", "VERIFY_IDENTITY"),
         ("mysql://app@HOST/shop?tls=true", "ssl-mode=VERIFY_IDENTITY"),
         ("mysql://app@HOST/shop?sslidentity=client.p12&sslpassword=secret", "openssl pkcs12"),
-        ("mysql://app@HOST/shop?driverOptions[1009]=ca.pem", "ssl-ca"),
-        ("mysql://app@HOST/shop?driverOptions%5B1014%5D=1&ssl-mode=PREFERRED", "plain text"),
         ("mysql://app@HOST/shop?ssl-key=key.pem", "ssl-cert"),
         ("mysql://app@HOST/shop?ssl-ca=missing.pem", "missing.pem"),
     ],
