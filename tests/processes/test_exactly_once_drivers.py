@@ -23,6 +23,7 @@ from tests.processes.exactly_once_consumer import connect_mysql, execute, to_sql
 from tests.support.cluster import ProcessCluster, clean_environment
 from tests.support.mysql import MysqlConnection, MysqlServer
 from tests.support.postgres import PostgresServer
+from tests.support.variants import repeat
 from tests.support.waiting import DEADLINE_S, STARTUP_DEADLINE_S, wait_until, within_deadline
 
 pytestmark = pytest.mark.slow
@@ -152,8 +153,11 @@ def consumers_of(tmp_path):
         yield partial(Consumers, stack, tmp_path)
 
 
-def test_sqlite_gets_each_entry_once_despite_kills_and_lost_transactions(sqlite, consumers_of):
-    consumers = consumers_of(sqlite, ["sqlite3", "session", "django"])
+@pytest.mark.parametrize("drivers", [repeat(["sqlite3", "session", "django"], name="sqlite")])
+def test_sqlite_gets_each_entry_once_despite_kills_and_lost_transactions(
+    sqlite, consumers_of, drivers
+):
+    consumers = consumers_of(sqlite, drivers)
     consumers.survive_kills()
     sqlite.lose("c", previous_id=2)
     consumers.client.append("d")
