@@ -177,7 +177,7 @@ async def test_node_dials_a_peer_until_the_core_stops_it(drive):
         await node.events_through(events.LinkOpened(index + 1, index))
     node.executor.perform(effects.StopDialling(1))
     await node.events_through(events.LinkClosed(2, ANY))
-    await second.events_through(events.LinkClosed(1, ANY, is_abrupt=True))
+    await second.events_through(events.LinkClosed(1, ANY, is_abrupt=False))
     assert await first.perform() == [events.LinkOpened(1)]
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from replog import Client
-from tests.support.cluster import MASTER, S1, ProcessCluster
+from tests.support.cluster import MASTER, S1, ProcessCluster, replog
 from tests.support.slow_disk import SlowDisk
 from tests.support.waiting import wait_until
 
@@ -27,6 +27,20 @@ def test_peer_warns_about_each_crash_but_not_about_a_planned_restart(tmp_path, r
             cluster.wait_ready(restarted)
             client.append("on both nodes", w="all")
             assert len(warnings(cluster, observer, "the connection to")) == count
+
+
+@pytest.mark.slow
+def test_removal_of_a_member_is_not_logged_as_a_crash(tmp_path):
+    with ProcessCluster(tmp_path, failover=True) as cluster:
+        cluster.start_all().wait_voting()
+        master = cluster.current_master()
+        removed = next(node for node in cluster.nodes if node != master)
+        start = len(cluster.node[removed].output())
+        done = replog("members", "remove", cluster.url(removed), "--url", cluster.url(master))
+        assert done.returncode == 0, done.stderr
+        text = "the connection to master"
+        wait_until(lambda: text in cluster.node[removed].output()[start:], "the link ends")
+        assert warnings(cluster, removed, text) == []
 
 
 def test_master_warns_when_its_slow_disk_refuses_an_append(tmp_path):
