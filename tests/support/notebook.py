@@ -19,7 +19,7 @@ CELL = re.compile(
 )
 PRINTED = re.compile(r"print\(.*\) +# (.*)$", re.MULTILINE)
 SERVE_COMMAND = re.compile(r"^\.venv/bin/(replog serve .*)$", re.MULTILINE)
-ENDLESS_COMMAND = re.compile(r"curl -N|replog up")
+ENDLESS_COMMAND = re.compile(r"curl -N")
 WAITING = re.compile(r"^… .*\n", re.MULTILINE)
 """The notice that a command prints after waiting a second on a slow machine."""
 PROGRESS = re.compile(r"\r[^\r\n]*\x1b\[K")
