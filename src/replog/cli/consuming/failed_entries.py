@@ -11,7 +11,6 @@ import replog
 from replog.cli.nodes.node_client import NodeClient
 from replog.cli.nodes.node_reports import ClusterReport
 from replog.cli.output import CommandError, format_count
-from replog.core.consumers import FAILED_ENTRIES_MAX
 from replog.core.text import printable
 
 
@@ -77,10 +76,14 @@ def fetch_topic(node: NodeClient, group: FailedGroup) -> str | None:
 
 
 def is_list_full(failed: Mapping[int, str]) -> bool:
+    from replog.core.consumers import FAILED_ENTRIES_MAX
+
     return len(failed) >= FAILED_ENTRIES_MAX
 
 
 def describe_full_list(name: str, stuck_id: int | None) -> str:
+    from replog.core.consumers import FAILED_ENTRIES_MAX
+
     blocked = "the next entry that needs a place" if stuck_id is None else f"entry {stuck_id}"
     return (
         f"the list of failed entries of {name} is full ({FAILED_ENTRIES_MAX} entries), so "
