@@ -38,8 +38,15 @@ class FailedGroup:
     def ids(self) -> list[int]:
         return [self.first_id, *self.waiting_ids]
 
+    @property
+    def is_held(self) -> bool:
+        """Whether it has a waiting entry, which only `--order-per-topic` creates."""
+        return bool(self.waiting_ids) or not self.has_failed
+
     def describe(self, topic: str | None) -> str:
         name = f"entry {self.first_id}" + ("" if topic is None else f" of {printable(topic)}")
+        if not self.error:  # Only the errors tell which entries wait.
+            return f"{name} is listed as failed ({describe_error(self.error)})"
         state = f"has failed ({describe_error(self.error)})" if self.has_failed else "is next"
         waiting = format_count(len(self.waiting_ids), "entry")
         return f"{name} {state}, with {waiting} waiting behind it"
@@ -60,11 +67,26 @@ def find_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
 
 
 def find_held_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
-    """Return the groups that have a waiting entry, which only `--order-per-topic` creates."""
-    return [group for group in find_groups(failed) if group.waiting_ids or not group.has_failed]
+    return [group for group in find_groups(failed) if group.is_held]
 
 
-def fetch_topic(node: NodeClient, group: FailedGroup) -> str | None:
+def _rank_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
+    """Return the held groups and then the others, each with the oldest first."""
+    return sorted(find_groups(failed), key=lambda group: not group.is_held)
+
+
+def describe_failed_entries(
+    node: NodeClient, failed: Mapping[int, str], count_max: int
+) -> list[str]:
+    """Describe up to `count_max` groups, with one request for each, and count the others."""
+    groups = _rank_groups(failed)
+    lines = [group.describe(_fetch_topic(node, group)) for group in groups[:count_max]]
+    if remaining_count := sum(len(group.ids) for group in groups[count_max:]):
+        lines.append(f"the list has {format_count(remaining_count, 'more entry')}")
+    return lines
+
+
+def _fetch_topic(node: NodeClient, group: FailedGroup) -> str | None:
     """Return a group's topic, or None if it has none or the entry cannot be read."""
     entry_id = group.ids[-1]  # Retention deletes this one last.
     with suppress(CommandError):
@@ -100,7 +122,14 @@ def advise_on_full_list(suggest: Suggest, name: str, failed: Mapping[int, str]) 
     return f"to free the list, fix the cause. {_offer_actions(suggest, name, largest)}"
 
 
-def advise_on_held_group(suggest: Suggest, consumer: replog.Consumer, group: FailedGroup) -> str:
+def advise_on_failed_entries(suggest: Suggest, consumer: replog.Consumer) -> str:
+    """Say what to do about the first entry that `describe_failed_entries` names."""
+    group = _rank_groups(consumer.failed)[0]
+    if not group.is_held:  # The list does not show whether the consumer has the option.
+        return (
+            "fix the cause. The consumer retries when it next starts, or with --order-per-topic by "
+            f"itself. {_offer_actions(suggest, consumer.name, group)}"
+        )
     is_running = bool(consumer.holder) and not consumer.is_silent
     start = "start the consumer with --order-per-topic"
     if not group.has_failed:
