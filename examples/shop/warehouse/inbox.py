@@ -16,7 +16,7 @@ from typing import Any
 from django.db import OperationalError, close_old_connections, models, transaction
 from django.db.models import Q
 
-from replog import Client, Entry
+from replog import CheckpointError, Client, Entry
 
 Event = dict[str, Any]
 
@@ -62,6 +62,26 @@ class Receiver:
     def name(self) -> str:
         suffix = f":{self.partition}of{self.partitions}" if self.partitions > 1 else ""
         return self.consumer + suffix
+
+    def run(
+        self, client: Client, topic: str, accept_missing_history: bool, stop: threading.Event
+    ) -> None:
+        """Consume until `stop` is set, or until a failover loses the consumer's row."""
+        self.register()
+        try:
+            client.consume_exactly_once(
+                self.name,
+                self.handle,
+                transaction=transaction.atomic,
+                topic=topic,
+                if_new="start" if accept_missing_history else 1,
+                stop=stop,
+            )
+        except CheckpointError:
+            if Progress.objects.filter(name=self.name).exists():
+                raise
+            # The event ids make it harmless to start over.
+            logging.getLogger(__name__).warning("%s has lost its row, and starts over", self.name)
 
     def register(self) -> None:
         """Create the consumer's row. A new partition starts where the whole consumer stopped."""
@@ -118,15 +138,7 @@ def receive(
     with Client.from_env() as client:
         while not stop.is_set():
             try:
-                receiver.register()
-                client.consume_exactly_once(
-                    receiver.name,
-                    receiver.handle,
-                    transaction=transaction.atomic,
-                    topic=topic,
-                    if_new="start" if accept_missing_history else 1,
-                    stop=stop,
-                )
+                receiver.run(client, topic, accept_missing_history, stop)
             except OperationalError:  # The client itself waits only after a successful start.
                 logging.getLogger(__name__).exception("%s waits for the database", receiver.name)
                 close_old_connections()
