@@ -14,6 +14,7 @@ import psycopg
 import pytest
 import sqlalchemy
 from sqlalchemy import orm
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from replog import AsyncClient, CheckpointError, Client
 from replog.client.consumer.checkpoint_table import CREATE_TABLE
@@ -164,10 +165,16 @@ def test_sqlite_gets_each_entry_once_despite_kills_and_lost_transactions(
     consumers.expect("abcd")
 
 
+@pytest.mark.parametrize(
+    "drivers",
+    [
+        pytest.param(["psycopg-pool", "django", "asyncpg"], id="main-drivers"),
+        repeat(["engine", "async-psycopg", "async-session"], name="other-drivers"),
+    ],
+)
 def test_postgres_gets_each_entry_once_despite_kills_a_crash_and_a_failover(
-    postgres_server, postgres, consumers_of
+    postgres_server, postgres, consumers_of, drivers
 ):
-    drivers = ["psycopg-pool", "engine", "django", "async-psycopg", "asyncpg", "async-session"]
     consumers = consumers_of(postgres, drivers)
     consumers.survive_kills()
     postgres_server.copy_to_standby()
@@ -175,7 +182,7 @@ def test_postgres_gets_each_entry_once_despite_kills_a_crash_and_a_failover(
         consumers.append_during_outage("d")
     consumers.expect("abcd")
     postgres_server.fail_over()
-    assert postgres.work("engine") == "abc"
+    assert postgres.work(drivers[0]) == "abc"
     consumers.client.append("e")
     consumers.expect("abcde")
 
@@ -196,7 +203,7 @@ def test_mysql_gets_each_entry_once_despite_kills_a_crash_and_lost_transactions(
     consumers.expect("abcde")
 
 
-# --- mistakes -----------------------------------------------------------------------------------
+# --- other drivers, and mistakes --------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
@@ -227,10 +234,41 @@ def catch_up(client, transaction, handle=record, name=None):
     client.consume_exactly_once(name, handle, transaction=transaction, until_now=True)
 
 
+def create_engine(database, create=sqlalchemy.create_engine):
+    return create(to_sqlalchemy_url(database.url), poolclass=sqlalchemy.NullPool)
+
+
+def test_engine_of_sqlalchemy_gets_each_entry_once(client, sqlite, postgres):
+    def handle(entry, db):
+        db.exec_driver_sql(insertion(entry.message))
+
+    for database in (sqlite, postgres):
+        name = uuid.uuid4().hex
+        for _ in range(2):
+            catch_up(client, create_engine(database).begin, handle, name)
+        assert database.work("test") == "ab"
+
+
+async def test_async_psycopg_and_session_get_each_entry_once(node_url, postgres):
+    async def handle(entry, db, to_statement):
+        await db.execute(to_statement(insertion(entry.message)))
+
+    connect = partial(psycopg.AsyncConnection.connect, postgres.url)
+    sessions = async_sessionmaker(create_engine(postgres, create_async_engine))
+    async with AsyncClient(node_url) as client:
+        for name, transaction, to_statement in [
+            ("async-psycopg", connect, str),
+            ("async-session", sessions.begin, sqlalchemy.text),
+        ] * 2:
+            handler = partial(handle, to_statement=to_statement)
+            await within_deadline(
+                client.consume_exactly_once(name, handler, transaction=transaction, until_now=True)
+            )
+    assert postgres.work("test") == "abab"
+
+
 def test_autocommit_and_a_missing_commit_are_refused(client, postgres, mysql):
-    engine = sqlalchemy.create_engine(
-        to_sqlalchemy_url(postgres.url), poolclass=sqlalchemy.NullPool
-    )
+    engine = create_engine(postgres)
     for transaction, error in [
         (lambda: closing(psycopg.connect(postgres.url)), "after creating it"),
         (lambda: psycopg.connect(postgres.url, autocommit=True), "does not roll back"),
@@ -325,9 +363,7 @@ def test_open_transaction_of_pymysql_is_left_untouched(client, mysql):
 
 
 def test_open_transaction_that_a_session_would_join_is_left_untouched(client, postgres):
-    engine = sqlalchemy.create_engine(
-        to_sqlalchemy_url(postgres.url), poolclass=sqlalchemy.NullPool
-    )
+    engine = create_engine(postgres)
     with engine.connect() as db:
         db.exec_driver_sql(insertion("!"))
         assert_refused_untouched(client, postgres, orm.sessionmaker(db).begin, db.commit)
