@@ -8,6 +8,8 @@ import { ageMs, lookUpEntry } from './metadata.js'
 
 const BACKUP_DELAY_MS_MAX = 15 * 60_000 // `replog doctor` warns after the same time
 
+const lastDescriptions = new Map() // by the name of the backup
+
 export function drawStorage() {
   // A token that is limited to some topics gets no storage, and sees no backups either.
   find('#storage').hidden = !cluster.nodes.some(node => node.storage)
@@ -69,6 +71,18 @@ function drawBackups() {
 
 /** Return what a backup lacks as a `text` that follows its name, and the class for it as `kind`. */
 export function describeBackup(backup) {
+  // A running backup needs a look-up after each upload, during which its text must not flicker.
+  const description = describeGap(backup) ??
+    lastDescriptions.get(backup.consumer) ?? {
+      text: `lacks ${formatEntries(backup.lag)}`,
+      kind: '',
+    }
+  lastDescriptions.set(backup.consumer, description)
+  return description
+}
+
+/** Like `describeBackup`, but return null while the oldest missing entry is being looked up. */
+function describeGap(backup) {
   const nextId = backup.handled_id + 1
   if (lacksDeletedEntries(backup)) {
     const ids = `${formatCount(nextId)} to ${formatCount(firstId() - 1)}`
@@ -76,6 +90,7 @@ export function describeBackup(backup) {
   }
   if (!backup.lag) return { text: 'has every entry', kind: '' }
   const oldest = lookUpEntry(nextId)
+  if (oldest === undefined) return null
   const text = `lacks ${formatEntries(backup.lag)}`
   if (!oldest?.time) return { text: `${text} of unknown age`, kind: '' }
   return {
