@@ -150,6 +150,7 @@ def picture_consumers(page: Page, url: str) -> None:
             page.goto(f"{url}/console#consumers")
             expect(page.locator(".age", has_text="stored")).to_have_count(3, timeout=30_000)
             expect(page.locator(".consumer", has_text="no lag")).to_have_count(3, timeout=30_000)
+            expect(page.locator(".backup")).to_contain_text("ago")
             picture(page, "console-consumers")
         finally:
             stop.set()
