@@ -29,9 +29,11 @@ USER 10001:10001
 WORKDIR /data
 VOLUME /data
 STOPSIGNAL SIGTERM
+# The other services have no node to check, so they pass. With --init, their command follows `--`.
 # Kubernetes sets REPLOG_PORT=tcp://… if a Service is named replog. The node then listens on 8000.
 # A node that accepts only HTTPS responds with 400, which also shows that it is alive.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=15s --retries=3 \
-  CMD ["python", "-IS", "-c", "import http.client, os; port = os.environ.get('REPLOG_PORT', ''); c = http.client.HTTPConnection('127.0.0.1', int(port) if port.isdigit() else 8000, timeout=2); c.request('GET', '/livez'); raise SystemExit(c.getresponse().status not in (200, 400))"]
+  CMD tr '\0' ' ' </proc/1/cmdline | grep -qE '(/bin/|-- )replog (backup|consume|mirror|notary|outbox) ' \
+   || python -IS -c "import http.client, os; port = os.environ.get('REPLOG_PORT', ''); c = http.client.HTTPConnection('127.0.0.1', int(port) if port.isdigit() else 8000, timeout=2); c.request('GET', '/livez'); raise SystemExit(c.getresponse().status not in (200, 400))"
 ENTRYPOINT ["replog"]
 CMD ["serve"]

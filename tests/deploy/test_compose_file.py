@@ -12,9 +12,9 @@ from tests.support.cluster import ProcessCluster, clean_environment
 from tests.support.launching import ROOT, launch
 
 SERVICES = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]
-HEALTH_CHECK, ENTRY_POINT, COMMAND = map(
-    json.loads, re.findall(r"(?:CMD|ENTRYPOINT) (\[.*)", (ROOT / "Dockerfile").read_text())
-)
+DOCKERFILE = (ROOT / "Dockerfile").read_text()
+ENTRY_POINT, COMMAND = map(json.loads, re.findall(r"(?:CMD|ENTRYPOINT) (\[.*)", DOCKERFILE))
+[HEALTH_CHECK] = re.findall(r'python -IS -c "(.*)"', DOCKERFILE)
 
 
 def with_defaults(text):
@@ -41,7 +41,8 @@ def test_services_pass_their_health_check_and_survive_the_loss_of_the_master(tmp
             node.process = launch(COMMAND, environment_of(name, cluster), node.log_path)
         cluster.wait_voting()
         master = cluster.current_master()
-        check, environment = [sys.executable, *HEALTH_CHECK[1:]], environment_of(master, cluster)
+        check = [sys.executable, "-IS", "-c", HEALTH_CHECK]
+        environment = environment_of(master, cluster)
         with Client(cluster.urls) as client:
             client.append("before")
             assert subprocess.call(check, env=environment) == 0

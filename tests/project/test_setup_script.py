@@ -1,7 +1,6 @@
 """Installation requirements, locally and in the image, and the errors when one is missing."""
 
 import http.client
-import json
 import os
 import re
 import shutil
@@ -145,7 +144,7 @@ def test_health_check_uses_the_configured_port(monkeypatch, port_variable):
         raise ConnectionRefusedError
 
     monkeypatch.setattr(http.client, "HTTPConnection", connect)
-    [check] = re.findall(r'^  CMD (\["python".*)$', (ROOT / "Dockerfile").read_text(), re.MULTILINE)
+    [check] = re.findall(r'python -IS -c "(.*)"', (ROOT / "Dockerfile").read_text())
     with pytest.raises(ConnectionRefusedError):
-        exec(json.loads(check)[-1], {})
+        exec(check, {})
     assert ports == [load_settings(flags={}, environment=environment).port]
