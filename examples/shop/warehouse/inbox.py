@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from django.db import OperationalError, close_old_connections, models, transaction
+from django.db import InternalError, OperationalError, close_old_connections, models, transaction
 from django.db.models import Q
 
 from replog import CheckpointError, Client, Entry
@@ -139,7 +139,8 @@ def receive(
         while not stop.is_set():
             try:
                 receiver.run(client, topic, accept_missing_history, stop)
-            except OperationalError:  # The client itself waits only after a successful start.
+            except (OperationalError, InternalError):  # The database is down, or read-only.
+                # The client itself waits only after a successful start.
                 logging.getLogger(__name__).exception("%s waits for the database", receiver.name)
                 close_old_connections()
                 stop.wait(DATABASE_RETRY_INTERVAL_S)
