@@ -59,13 +59,5 @@ def test_same_entries_form_a_group(tmp_path):
     assert evaluate(tmp_path, expression, lists) == expected
 
 
-def test_list_is_full_at_the_limit_or_if_the_consumer_says_so(tmp_path):
-    consumers = [
-        {"failed": dict.fromkeys(range(count), ""), "last_error": error}
-        for count, error in (
-            (FAILED_ENTRIES_MAX - 1, None),
-            (FAILED_ENTRIES_MAX, None),
-            (1, f"{LIST_FULL_PREFIX}status 400"),
-        )
-    ]
-    assert evaluate(tmp_path, "waiting.isListFull(input)", consumers) == [False, True, True]
+def test_limit_of_the_list_is_that_of_the_nodes(tmp_path):
+    assert evaluate(tmp_path, "waiting.FAILED_ENTRIES_MAX", [None]) == [FAILED_ENTRIES_MAX]

@@ -29,8 +29,3 @@ export function groupFailed(failed) {
   }
   return [...groups.values()]
 }
-
-/** Return whether the list of failed entries is full, or was when the consumer last reported. */
-export const isListFull = ({ failed, last_error }) =>
-  Object.keys(failed).length >= FAILED_ENTRIES_MAX ||
-  Boolean(last_error?.startsWith(LIST_FULL_PREFIX))
