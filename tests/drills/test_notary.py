@@ -48,10 +48,10 @@ class DeployedNotary:
         workstation.run(commands(SETUP, 1))
         workstation.run("ssh root@notary.example tee notary.env <notary.env")
         unit = (ROOT / "src/replog/deploy" / SERVICE).read_text()
-        [command] = re.findall(r"(ExecStart=.* --port) 8100", unit)
+        [command] = re.findall(r"ExecStart=.*", unit)
         drop_in = machine.path(f"/etc/systemd/system/{SERVICE}.d/drill.conf")
         drop_in.parent.mkdir()
-        drop_in.write_text(f"{command} {machine.port} --every 1\n")
+        drop_in.write_text(f"Environment=NOTARY_PORT={machine.port}\n{command} --every 1\n")
         machine.run(commands(SETUP, 2).removeprefix("useradd --system replog\n"))
         self.wait_signing()
 
