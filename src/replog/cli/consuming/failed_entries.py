@@ -106,7 +106,7 @@ def is_list_full(failed: Mapping[int, str]) -> bool:
 def describe_full_list(name: str, stuck_id: int | None) -> str:
     from replog.core.consumers import FAILED_ENTRIES_MAX
 
-    blocked = "the next entry that needs a place" if stuck_id is None else f"entry {stuck_id}"
+    blocked = "the next entry that fails or waits" if stuck_id is None else f"entry {stuck_id}"
     return (
         f"the list of failed entries of {name} is full ({FAILED_ENTRIES_MAX} entries), so "
         f"{blocked} blocks the consumer"

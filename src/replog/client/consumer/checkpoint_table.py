@@ -83,7 +83,7 @@ async def prepare_table(database: Database) -> None:
     Raises:
         CheckpointError: they do not. The errors of the driver are raised unchanged.
     """
-    row = CheckpointRow(f"trial {secrets.token_hex(8)}")  # No consumer's name has a space.
+    row = CheckpointRow(f"check {secrets.token_hex(8)}")  # No consumer's name has a space.
     await database.refuse_open_transaction()
     await _create_if_unreadable(database, row)
     await database.transact(row.insert)

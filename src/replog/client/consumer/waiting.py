@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 
 LIST_FULL_PREFIX = "the list is full; "
-"""Starts the `last_error` of an entry that needs a place on the list of failed entries."""
+"""Starts the `last_error` of an entry that cannot join the full list of failed entries."""
 
 _WAITING_PATTERN = re.compile(r"waits for entry ([1-9][0-9]{0,15})")
 
