@@ -26,6 +26,18 @@ def unfinished_mark(entry_id: int) -> str:
     return f"unfinished {entry_id}"
 
 
+def update_statement(name: str, *, old: str, new: str) -> str:
+    """Return the SQL that moves a consumer's checkpoint, but only while its row holds `old`.
+
+    Operators get the same statement. Without the condition, one that is run late or twice would
+    move the consumer back. The caller must have validated the values, which are not escaped.
+    """
+    return (
+        f"UPDATE {TABLE} SET checkpoint = '{new}' "  # noqa: S608
+        f"WHERE consumer = '{name}' AND checkpoint = '{old}'"
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class CheckpointRow:
     """One row of the table. Names and checkpoints are validated, so they need no quoting."""
@@ -46,8 +58,9 @@ class CheckpointRow:
             case [(_, str(value))] if mark := _MARK_PATTERN.fullmatch(value):
                 raise CheckpointError(
                     f"the handler of {name} has committed in entry {mark[1]}, so that entry's work "
-                    "may be incomplete. Remove the commit. Then complete the work and store "
-                    f"'{mark[1]}' in {TABLE}, or undo it and store '{int(mark[1]) - 1}'"
+                    "may be incomplete. Remove the commit. Then undo the work and store "
+                    f"'{int(mark[1]) - 1}', or complete it and store '{mark[1]}', as in: "
+                    f"{update_statement(name, old=value, new=mark[1])}"
                 )
             case [(_, str(value))] if any(
                 pattern.fullmatch(value) for pattern in (CHECKPOINT_PATTERN, _EMPTY_OR_ID_PATTERN)
@@ -67,10 +80,7 @@ class CheckpointRow:
 
     async def swap(self, transaction: Transaction, old: str, new: str) -> bool:
         """Store `new` if the row holds `old`, and return whether it did."""
-        count = await transaction.change(
-            f"UPDATE {TABLE} SET checkpoint = '{new}' "  # noqa: S608
-            f"WHERE consumer = '{self.name}' AND checkpoint = '{old}'"
-        )
+        count = await transaction.change(update_statement(self.name, old=old, new=new))
         return count == 1
 
     async def delete(self, transaction: Transaction) -> None:
