@@ -209,6 +209,7 @@ class WebhookSender:
             raise DeliveryError(
                 f"the receiver responded with status {response.status}",
                 parse_retry_after_s(retry_after, datetime.now(UTC)),
+                is_rate_limit=response.status == httpx2.codes.TOO_MANY_REQUESTS,
             )
 
     def close(self) -> None:
