@@ -189,3 +189,25 @@ def test_retry_is_not_repeated_after_the_master_steps_down(master):
     master.node.apply_consumer_command = step_down
     response = master.request("acme", "POST", "/acme/failed/3/retry")
     assert response.json()["type"] == "/problems/no-answer"
+
+
+@pytest.mark.parametrize(
+    ("token", "name", "fields", "status"),
+    [
+        ("acme", "acme", {}, 200),
+        ("acme", "acme", {"handled_id": 5}, 409),
+        ("acme", "acme", {"handled_id": 1}, 410),
+        ("acme", "acme", {"failed": {}}, 400),
+        ("acme", "acme", {"lease": "1-1"}, 400),
+        ("acme", "globex", {}, 404),
+        ("admin", "missing", {}, 404),
+        ("reader", "acme", {}, 403),
+    ],
+)
+def test_only_a_valid_and_permitted_skip_lists_the_entry(master, token, name, fields, status):
+    report = {"lease": "1-1", "handled_id": 3, "stuck_id": 4, "last_error": "bad"}
+    master.request("acme", "PUT", "/acme", report)
+    skip = {"handled_id": 4, "skip_stuck": True} | fields
+    assert master.request(token, "PUT", f"/{name}", skip).status_code == status
+    errors = [state.failed[4] for state in master.node.consumers.values() if 4 in state.failed]
+    assert errors == (["bad"] if status == 200 else [])
