@@ -24,7 +24,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-ERASE, KEEP, EACH, UNDECIDED = "erase", "keep", "each", "?"
+ERASE = "erase"
+KEEP = "keep"
+EACH = "each"
+UNDECIDED = "?"
 INSTRUCTIONS = """\
 # Each line has a decision, a number of entries, and a spelling or an entry. Replace each ? with:
 #   erase   if it is the person's. An entry that also names someone else is erased too.
@@ -65,7 +68,8 @@ class Entry:
 
 def find_matches(string: str, text: str) -> Iterator[slice]:
     """Yield each place where `text` occurs, with the case folding of `replog get --ignore-case`."""
-    folded, wanted = string.casefold(), text.casefold()
+    folded = string.casefold()
+    wanted = text.casefold()
     if wanted not in folded:
         return
     # Folding can turn one character into several, as it turns ß into ss.

@@ -26,7 +26,8 @@ START_FAILED = "start-failed"
 
 ACCESS_LOGGER = "replog.access"
 """The logger of the access log, which has its own setting and ignores the log level."""
-ACCESS_EVENT, REFUSALS_EVENT = "request", "refusals"
+ACCESS_EVENT = "request"
+REFUSALS_EVENT = "refusals"
 """The `event` of the record of one request, and of a count of further refused requests."""
 
 REPEATS_EVENT = "repeats"
@@ -144,7 +145,8 @@ class RepeatFilter(logging.Filter):
 
     def end_interval(self) -> None:
         """Log how many records of each kind were omitted, and start to count again."""
-        ended, self._repeats = self._repeats, {}
+        ended = self._repeats
+        self._repeats = {}
         for kind, repeats in ended.items():
             if (omitted := repeats.count - REPEATS_MAX) > 0:
                 fields = {"event": REPEATS_EVENT, "reason": kind.reason, "count": omitted}

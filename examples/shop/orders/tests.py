@@ -107,7 +107,8 @@ class PublishTests(TransactionTestCase):
         self.assertEqual(published(), [])
 
     def test_decimals_uuids_and_times_become_text(self):
-        event_id, at = uuid4(), datetime(2030, 1, 2, tzinfo=UTC)
+        event_id = uuid4()
+        at = datetime(2030, 1, 2, tzinfo=UTC)
         with transaction.atomic():
             publish("a", event_id, type="noted", price=Decimal("0.10"), at=at, day=at.date())
         texts = {"price": "0.10", "at": "2030-01-02T00:00:00Z", "day": "2030-01-02"}

@@ -66,7 +66,8 @@ class ErasurePlan:
                 if not key.startswith(INGEST_KEY_PREFIX)
             }
             return messages, structs.replace(fields, keys=keys)
-        messages, hashes = messages.copy(), leaf_hashes(payload, batch)
+        messages = messages.copy()
+        hashes = leaf_hashes(payload, batch)
         erased = dict(batch.erasure.leaf_hashes) if batch.erasure else {}
         for entry_id in erased_ids:
             erased[entry_id] = hashes[entry_id - batch.first_id].hex()
@@ -107,7 +108,8 @@ def plan_erasure(
         segments: the verified contents of the log's files, in order.
         first_id: the id at which the log starts.
     """
-    requested_ids, names = sorted(ids), [encode_message(topic) + b":[" for topic in topics]
+    requested_ids = sorted(ids)
+    names = [encode_message(topic) + b":[" for topic in topics]
     found_ids: list[EntryId] = []
     unsalted_ids: list[EntryId] = []
     found_topics: set[str] = set()

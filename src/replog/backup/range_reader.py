@@ -107,10 +107,15 @@ class RangeReader:
         coverage: Coverage,
         progress: Callable[[int, int], None],
     ) -> None:
-        self._view, self._listing, self._bounds = view, listing, bounds
-        self._coverage, self._progress = coverage, progress
-        self._disk, self._files = listing.disk, listing.files
-        self._since, self._until = format_time(bounds.since_ms), format_time(bounds.until_ms)
+        self._view = view
+        self._listing = listing
+        self._bounds = bounds
+        self._coverage = coverage
+        self._progress = progress
+        self._disk = listing.disk
+        self._files = listing.files
+        self._since = format_time(bounds.since_ms)
+        self._until = format_time(bounds.until_ms)
         self._faults: dict[tuple[str, int], str] = {}
         """The reason for each fault in the loaded segments, by file name and offset."""
         self._known_hashes: set[bytes] = set()
@@ -146,8 +151,10 @@ class RangeReader:
         if not self._files:
             return
         step = -1 if is_backward else 1
-        order, planned = range(len(self._files))[::step], self._plan()[::step]
-        start, stop = order.index(planned[0]), order.index(planned[-1]) + 1
+        order = range(len(self._files))[::step]
+        planned = self._plan()[::step]
+        start = order.index(planned[0])
+        stop = order.index(planned[-1]) + 1
         covers_near_side = self._covers_end if is_backward else self._covers_start
         while True:
             runs = self._load(order[start:stop])
@@ -163,7 +170,8 @@ class RangeReader:
 
     def _plan(self) -> range:
         """Return the indexes of the segments that suffice if they are intact."""
-        files, bounds = self._files, self._bounds
+        files = self._files
+        bounds = self._bounds
 
         def index_of(entry_id: int) -> int:
             return max(0, bisect_right(files, entry_id, key=attrgetter("first_id")) - 1)
@@ -180,7 +188,8 @@ class RangeReader:
     def _load(self, indexes: range) -> Iterator[LoadedRun]:
         files = [self._files[index] for index in indexes]
         contents = self._view.read_files([self._disk.path(file.name) for file in files])
-        read_bytes, total_bytes = 0, sum(file.size for file in files)
+        read_bytes = 0
+        total_bytes = sum(file.size for file in files)
         for count, index in enumerate(indexes):
             self._progress(read_bytes, total_bytes)
             try:
@@ -233,8 +242,10 @@ class RangeReader:
 
     def _belongs(self, index: int, runs: Sequence[LoadedRun]) -> bool:
         """Return False for a segment that is valid in itself, but was copied from elsewhere."""
-        file, mark = self._files[index], self._listing.mark
-        start, stop = runs[0].verified.start, runs[-1].verified.stop
+        file = self._files[index]
+        mark = self._listing.mark
+        start = runs[0].verified.start
+        stop = runs[-1].verified.stop
         if start.offset == 0 and runs[0].ids.start != file.first_id:
             return False
         if mark and mark.segment_first_id == file.first_id:
@@ -266,7 +277,8 @@ class RangeReader:
             raise self._gap_error(earlier, later)
 
     def _check_start(self, run: LoadedRun) -> None:
-        listing, first_id = self._listing, run.ids.start
+        listing = self._listing
+        first_id = run.ids.start
         if first_id != self._files[0].first_id and self._bounds.ids.stop > self._files[0].first_id:
             raise self._gap_error(None, run)
         log_start = listing.offsets.log_start if listing.offsets else None

@@ -61,7 +61,9 @@ def restore_backup(
         ReplogError: the restore failed, and the files that it wrote are deleted.
     """
     assert source.log_id is not None, "a directory with entries has a log id"
-    filesystem, directory, state = PosixFilesystem(), target.directory, target.state
+    filesystem = PosixFilesystem()
+    directory = target.directory
+    state = target.state
     files = [FileRange(extent.name, 0, extent.size) for extent in source.extents]
     with ExitStack() as cleanup:
         target.begin_copy()
@@ -101,7 +103,8 @@ def restore_backup(
             has_failover=has_failover,
         )
         target.store_state(new_state)
-        disk, last_id = DataFiles(filesystem, directory), log.head.last_id
+        disk = DataFiles(filesystem, directory)
+        last_id = log.head.last_id
         last_file = [file for file in list_segments(disk) if file.first_id <= last_id][-1]
         last_time = entry_time(disk, last_file, last_id)
         return RestoredLog(
@@ -128,7 +131,8 @@ def _removing_log_on_failure(target: RestoreTarget) -> Iterator[None]:
 
 
 def _shortfalls_at_end(source: VerifiedDirectory, point: RestorePoint) -> Iterator[str]:
-    state, offsets = source.state, source.offsets
+    state = source.state
+    offsets = source.offsets
     if state is not None and (state.epoch_owner or "").partition("/")[0] != state.node_id:
         yield (
             f"{source.path} is not the last master's directory, so it may lack acknowledged "

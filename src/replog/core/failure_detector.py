@@ -51,5 +51,6 @@ class FailureDetector:
         return silence >= self.timeouts.suspected_after and self.record_link_loss()
 
     def _set_state(self, state: PeerHealth) -> bool:
-        before, self.state = self.state, state
+        before = self.state
+        self.state = state
         return before is not state

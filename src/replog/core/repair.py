@@ -86,7 +86,9 @@ class LogRepair:
         """Adopt the storage's list unless it is outdated, and return whether it differs."""
         if version < self.damage_version:
             return False
-        before, self.damage, self.damage_version = self.damage, damage, version
+        before = self.damage
+        self.damage = damage
+        self.damage_version = version
         known = {(other.before, other.last_id) for other in before}
         for found in damage:
             if (found.before, found.last_id) not in known:
@@ -102,7 +104,8 @@ class LogRepair:
 
     def set_missing_range(self, missing: Damage | None, out: list[Effect]) -> None:
         """Record which entries are missing before the log start, and log any new loss."""
-        before, self.missing_range = self.missing_through_id, missing
+        before = self.missing_through_id
+        self.missing_range = missing
         if missing is not None and self.missing_through_id > before:
             text = (
                 f"entries {missing.first_id} to {self.missing_through_id} are missing: the node "
@@ -131,7 +134,8 @@ class LogRepair:
             return
         self._untried_links = [link for link in self._untried_links if link in links]
         if not self._untried_links:
-            self._untried_links, self._storage_error = list(links), ""
+            self._untried_links = list(links)
+            self._storage_error = ""
         self.fetch_link = self._untried_links.pop(0)
         self._target_range, self._is_restoring_log_start = target, not self.damage
         self._fetch_cursor = None if self._is_restoring_log_start else target.before
@@ -140,7 +144,8 @@ class LogRepair:
         self._fetch(self.fetch_link, target, out)
 
     def _fetch(self, link: LinkId, target: Damage, out: list[Effect]) -> None:
-        self.is_fetching, self._has_received_batches = True, False
+        self.is_fetching = True
+        self._has_received_batches = False
         out.append(
             Send(
                 link, Fetch(self._fetch_cursor, None if self.is_fetch_unbounded else target.last_id)
@@ -169,7 +174,8 @@ class LogRepair:
             self._has_received_batches = True
             self.fetched_batches.append(message)
         elif self.fetched_batches and self.fetched_batches[-1].head.last_id >= target.last_id:
-            self.is_fetching, self.is_storing_repair = False, True
+            self.is_fetching = False
+            self.is_storing_repair = True
             out.append(Repair(target, tuple(self.fetched_batches)))
             self.fetched_batches.clear()
         elif self._has_received_batches or self._can_fetch_unbounded(message):
@@ -208,7 +214,9 @@ class LogRepair:
     # --- the disk -----------------------------------------------------------------------
 
     def handle_repair_stored(self, now: Tick) -> None:
-        self.is_storing_repair, self.last_error, self._storage_error = False, "", ""
+        self.is_storing_repair = False
+        self.last_error = ""
+        self._storage_error = ""
         if self._is_restoring_log_start:
             self._retry_at = Tick(now + REPAIR_FETCH_PAUSE)
 

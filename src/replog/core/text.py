@@ -44,7 +44,8 @@ def detect_wide_encoding(data: bytes) -> str | None:
         return None
     # A regular expression would hold the GIL for a second on 16 MiB of zeros.
     latin = data.translate(_NONZERO_TO_ONE).find(b"\0\1\0\1\0\1\0")
-    crlf_le, crlf_be = data.find(b"\r\0\n\0"), data.find(b"\0\r\0\n")
+    crlf_le = data.find(b"\r\0\n\0")
+    crlf_be = data.find(b"\0\r\0\n")
     matches = (latin, 0), (crlf_le, 1), (crlf_be, 0)
     zero_offsets = [start + first_zero for start, first_zero in matches if start >= 0]
     if not zero_offsets:

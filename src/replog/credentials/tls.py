@@ -130,7 +130,8 @@ def build_chain(
     Like a client, prefer a trusted root to a CA that the server has `sent`, and a renewed CA to its
     predecessor. An expired cross-signature that nobody needs is therefore not part of the chain.
     """
-    chain, now = [leaf], time.time()
+    chain = [leaf]
+    now = time.time()
     roots = [ca for ca in trusted if ca.is_root]
     while len(chain) == 1 or not chain[-1].is_root:
         found = (
@@ -146,7 +147,8 @@ def build_chain(
 
 def describe_validity(chain: Sequence[ChainLink], *, within_s: float) -> dict[ChainLink, str]:
     """Describe each certificate that is not valid now, or expires within `within_s`."""
-    problems, now = {}, time.time()
+    problems = {}
+    now = time.time()
     for link in chain:
         name = "the certificate" if link is chain[0] else f'the CA certificate "{link.subject}"'
         if now < link.starts_s:
@@ -237,8 +239,10 @@ class Certificate:
         Raises:
             ConfigurationError: the files are unusable. The message gives the cause.
         """
-        self._cert, self._key = cert, key
-        self._host, self._client_host = host, client_host
+        self._cert = cert
+        self._key = key
+        self._host = host
+        self._client_host = client_host
         self._renewer = renewer
         self._problems: Sequence[str] = ()
         self._use(self._load(self._renew_and_read()))
@@ -324,7 +328,8 @@ class Certificate:
 
     def _require_no_worse(self, new: _LoadedFiles) -> None:
         """Refuse files that would lock out nodes or clients that can connect now."""
-        old, override = self._files, "To use it anyway, restart the node"
+        old = self._files
+        override = "To use it anyway, restart the node"
         if old.leaf.expires_s < time.time():
             return
         for host in filter(None, (self._host, self._client_host)):
@@ -357,7 +362,8 @@ class Certificate:
 
         Reloading into the active context would briefly leave it with a certificate but no key.
         """
-        cert, key = self._cert, self._key or self._cert
+        cert = self._cert
+        key = self._key or self._cert
         _require_pem(cert, data[0], "CERTIFICATE")
         _require_pem(key, data[-1], "PRIVATE KEY")
         try:
@@ -457,11 +463,10 @@ def _handshake(server: ssl.SSLContext, client: ssl.SSLContext, host: str | None)
     Raises:
         ssl.SSLError: the client rejects the certificate.
     """
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client_end, server_end = (
-        client.wrap_bio(to_client, to_server, server_hostname=host),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    )
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
+    client_end = client.wrap_bio(to_client, to_server, server_hostname=host)
+    server_end = server.wrap_bio(to_server, to_client, server_side=True)
     for side in (client_end, server_end, client_end):
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()

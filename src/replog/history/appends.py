@@ -49,7 +49,8 @@ class LogicalAppend(msgspec.Struct, eq=False, gc=False):
         if is_refused == self.is_refused:
             self.invoked_at = min(self.invoked_at, append.invoked)
         elif self.is_refused:
-            self.invoked_at, self.is_refused = append.invoked, False
+            self.invoked_at = append.invoked
+            self.is_refused = False
         self.acknowledged_at = min(self.acknowledged_at, acknowledged_at(append))
         self.retries = (*self.retries, append)
 
@@ -85,7 +86,8 @@ class AppendIndex:
         self._commit_copies = history.commit_copies
         self.logical_appends: list[LogicalAppend] = []
         self.by_message: dict[str, LogicalAppend] = {}
-        by_message, by_key = self.by_message, dict[tuple[str, tuple[str, ...]], LogicalAppend]()
+        by_message = self.by_message
+        by_key: dict[tuple[str, tuple[str, ...]], LogicalAppend] = {}
         for append in history.appends:
             messages = append.messages
             logical = LogicalAppend(

@@ -74,7 +74,8 @@ def _check_contents(
         ):
             yield premature
         if is_end:
-            last, line_number = last_observed_id(disk), history.line_number(disk)
+            last = last_observed_id(disk)
+            line_number = history.line_number(disk)
             if finding is not None:
                 yield HistoryFinding(
                     FindingKind.DIVERGED, line_number, f"at the end of the history, {finding.text}"
@@ -146,7 +147,8 @@ class _HighestAckTracker:
     def record(self, acknowledgement: AppendAcknowledgement, losses: DataLosses) -> None:
         since = self.last_loss_time(acknowledgement.returned, losses)
         if since != self.since:
-            self.since, self.by_node_count = since, {}
+            self.since = since
+            self.by_node_count = {}
         if acknowledgement.invoked_at > since:
             previous = self.by_node_count.get(acknowledgement.node_count)
             if previous is None or previous.last_id < acknowledgement.last_id:

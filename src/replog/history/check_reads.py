@@ -28,12 +28,10 @@ class Observations:
         self, history: History, log: ReferenceLog, appends: AppendIndex, *, master_wiped_at: float
     ) -> None:
         """Index the observations. `master_wiped_at` is when the master last lost its disk."""
-        self._history, self._log, self._appends, self._master_wiped_at = (
-            history,
-            log,
-            appends,
-            master_wiped_at,
-        )
+        self._history = history
+        self._log = log
+        self._appends = appends
+        self._master_wiped_at = master_wiped_at
         self.reads = [read for read in history.reads if read.outcome == "ok"]
         observations: list[DiskRecord | ReadRecord] = [*self.reads, *history.disks]
         hashed = [observation for observation in observations if observation.messages is None]
@@ -266,9 +264,11 @@ def _record_acknowledgement(
     nodes = history.nodes
     masters = () if history.master is None else (history.master,)
     for node in nodes if acknowledgement.node_count >= len(nodes) else masters:
-        floor, since = floors[node], disk_losses.last_loss_at(node, acknowledgement.returned)
+        floor = floors[node]
+        since = disk_losses.last_loss_at(node, acknowledgement.returned)
         if since != floor.acknowledged_since:
-            floor.acknowledged_id, floor.acknowledged_since = 0, since
+            floor.acknowledged_id = 0
+            floor.acknowledged_since = since
         if acknowledgement.invoked_at > since and acknowledgement.last_id > floor.acknowledged_id:
             floor.acknowledged_id = acknowledgement.last_id
 
@@ -281,9 +281,11 @@ def _record_read(
 ) -> None:
     """Record that later reads of this node and of a fixed master must include a read's entries."""
     assert read.returned is not None, read
-    floor, since = floors[read.node], visibility_losses.last_loss_at(read.node, read.returned)
+    floor = floors[read.node]
+    since = visibility_losses.last_loss_at(read.node, read.returned)
     if since != floor.visible_since:
-        floor.visible_id, floor.visible_since = 0, since
+        floor.visible_id = 0
+        floor.visible_since = since
     last = last_observed_id(read)
     if read.invoked > since and last >= read.first:
         floor.visible_id = max(floor.visible_id, last)

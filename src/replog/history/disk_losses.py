@@ -39,9 +39,11 @@ class DataLosses:
         for fault in sorted(faults, key=lambda fault: fault.at):
             for node in nodes if fault.node is None else (fault.node,):
                 if fault.what == "rotted":
-                    since, is_corrupt[node] = inf, True
+                    since = inf
+                    is_corrupt[node] = True
                 elif fault.what in RECOVERY_EVENTS and is_corrupt[node]:
-                    since, is_corrupt[node] = fault.at, False
+                    since = fault.at
+                    is_corrupt[node] = False
                 elif fault.what == "wiped":
                     since, is_corrupt[node] = fault.at, False  # a new disk has no corruption
                     self._wiped[node] = fault.at

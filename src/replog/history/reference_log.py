@@ -76,10 +76,14 @@ class ReferenceLog:
         """
         digests: dict[tuple[int, int], str] = {}
         encode = msgspec.json.Encoder().encode
-        digest, first, done = sha256(), 0, 0
+        digest = sha256()
+        first = 0
+        done = 0
         for section in sorted(set(ranges)):
             if section[0] != first:
-                first, done, digest = section[0], section[0] - 1, sha256()
+                first = section[0]
+                done = section[0] - 1
+                digest = sha256()
             lines = []
             for entry_id in range(done + 1, section[1] + 1):
                 message = self.message_at(entry_id)

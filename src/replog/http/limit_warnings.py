@@ -19,7 +19,8 @@ def limit_warnings(node: Node, slots: SubscriberSlots) -> Iterator[SetupWarning]
     advice = "close the unused ones, revoke the token that leaks them, or raise followers_max"
     yield from _warn_if_nearly_full(slots.held, slots.limit, "streams and long polls", advice)
     if node.role is Role.MASTER:
-        counts, sizes = count_by_owner(node.consumers), bytes_by_owner(node.consumers)
+        counts = count_by_owner(node.consumers)
+        sizes = bytes_by_owner(node.consumers)
         advice = "delete the unused consumers, which `replog consumers` lists"
         yield from _warn_if_nearly_full(counts, CONSUMERS_MAX, "consumers", advice)
         advice += ", or retry or dismiss their failed entries"

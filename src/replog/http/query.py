@@ -37,7 +37,9 @@ class Query:
 def decode_query(query: bytes) -> Query:
     text = query.decode("latin-1")
     try:
-        pairs, is_utf8 = parse_qsl(text, keep_blank_values=True, errors="strict"), True
+        pairs = parse_qsl(text, keep_blank_values=True, errors="strict")
+        is_utf8 = True
     except UnicodeDecodeError:
-        pairs, is_utf8 = parse_qsl(text, keep_blank_values=True, errors="replace"), False
+        pairs = parse_qsl(text, keep_blank_values=True, errors="replace")
+        is_utf8 = False
     return Query(tuple(pairs), query.isascii(), is_utf8)

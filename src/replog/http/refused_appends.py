@@ -39,7 +39,11 @@ SEARCHED_BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 """A larger body is not searched for its topic, because that happens on the event loop."""
 
 _ROUTINE_PROBLEMS: Final = NOT_MASTER_PROBLEMS | {
-    *("precondition-failed", "not-ready", "no-master", "outcome-unknown", "no-answer")
+    "precondition-failed",
+    "not-ready",
+    "no-master",
+    "outcome-unknown",
+    "no-answer",
 }
 """What the clients of `POST /logs` expect and handle: a lost race, an election or a restart."""
 

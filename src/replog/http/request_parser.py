@@ -107,7 +107,7 @@ class HeadParser:
         return msgspec.structs.replace(
             head,
             query=query[1] if query else head.query,
-            headers=[*fields.items()],
+            headers=list(fields.items()),
             fields=fields,
             size=len(data),
             body_size=head.body_size if size is None else int(size),
@@ -139,7 +139,8 @@ def parse_head(data: bytes) -> RequestHead:
     except httptools.HttpParserError as error:
         _check_transfer_coding(callbacks.headers)
         raise _bad_request_error(f"{error}.") from error
-    method, version = parser.get_method(), parser.get_http_version()
+    method = parser.get_method()
+    version = parser.get_http_version()
     if version not in ("1.0", "1.1"):
         raise _bad_request_error(f"The HTTP version {version} is not supported.")
     if method == b"CONNECT":

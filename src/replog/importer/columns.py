@@ -116,7 +116,8 @@ def _name_columns(
     header: Sequence[str], contents: Sequence[ColumnContent], warn: Callable[[str], None]
 ) -> list[str]:
     """Name repeated and unnamed columns like DuckDB, without taking another column's name."""
-    names, taken = list(header), set(header)
+    names = list(header)
+    taken = set(header)
     for index, given in enumerate(header):
         needs_name = header.index(given) < index if given else not contents[index].is_empty
         if needs_name:

@@ -31,7 +31,8 @@ def walk_fields(
 ) -> Iterator[tuple[tuple[str, ...], bytes]]:
     """Yield the path and the JSON text of the values in nested objects. Arrays stay whole."""
     for name, raw in decode_fields(message).items():
-        path, value = (*parent, name), bytes(raw)
+        path = (*parent, name)
+        value = bytes(raw)
         if value.startswith(b"{") and len(path) < _WALK_DEPTH_MAX:
             yield from walk_fields(value, path)
         else:

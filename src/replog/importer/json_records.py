@@ -68,7 +68,8 @@ class _JsonScanner:
         self._source = source
         self._chunks = source.chunks()
         self._value_chars_max = value_chars_max
-        self._text, self._offset = "", 0
+        self._text = ""
+        self._offset = 0
         self.line = 1
 
     def peek(self) -> str:
@@ -161,7 +162,8 @@ class _JsonScanner:
                 "records, name that field with --split",
             )
         if chunk := next(self._chunks, ""):
-            self._text, self._offset = self._text[self._offset :] + chunk, 0
+            self._text = self._text[self._offset :] + chunk
+            self._offset = 0
         return bool(chunk)
 
 
@@ -184,10 +186,13 @@ class JsonRecords:
         return self._refuse_ambiguous(records) if self._options.format is None else records
 
     def _read_all(self) -> Iterator[SourceRecord]:
-        scanner, split, given = self._scanner, self._options.split, self._options.format
+        scanner = self._scanner
+        split = self._options.split
+        given = self._options.format
         end_line = 0
         while start := scanner.peek():
-            is_first, is_on_new_line = end_line == 0, scanner.line > end_line
+            is_first = end_line == 0
+            is_on_new_line = scanner.line > end_line
             if start == "[" and given is not FileFormat.JSONL:
                 for _ in scanner.items("[", "]"):
                     yield from self._read_item(needs_object=given is None and not is_first)
@@ -226,7 +231,9 @@ class JsonRecords:
     def _split_object(self) -> Iterator[SourceRecord]:
         """Yield the elements of the array that `--split` names, or else the whole object."""
         scanner = self._scanner
-        line, fields, has_array = scanner.line, bytearray(), False
+        line = scanner.line
+        fields = bytearray()
+        has_array = False
         for _ in scanner.items("{", "}"):
             if scanner.peek() != '"':
                 scanner.take('"')  # This reports the error.
@@ -248,7 +255,8 @@ class JsonRecords:
         starts_with_object = self._scanner.peek() == "{"
         escapes = EscapeCheck(self._source, "json")
         may_be_doubled = starts_with_object
-        split_advice, may_be_wrapped = None, self._options.split is None
+        split_advice = None
+        may_be_wrapped = self._options.split is None
         for index, record in enumerate(records):
             if may_be_doubled and b"\\" in record.message:
                 may_be_doubled = _has_doubled_backslashes(record.message.decode())
@@ -284,7 +292,8 @@ def _advise_splitting(message: bytes) -> str | None:
         name, largest = max(fields.items(), key=lambda field: len(field[1]))
         if len(largest) < _WRAPPED_SHARE_MIN * sum(map(len, fields.values())):
             return None
-        path, message = [*path, name], bytes(largest)
+        path = [*path, name]
+        message = bytes(largest)
     if not message.startswith(b"[{"):
         return None
     if len(path) == 1:

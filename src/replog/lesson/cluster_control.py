@@ -199,10 +199,8 @@ class ClusterControl:
         self, text: str, url: str, *, label: str = "", **fields: Unpack[AppendFields]
     ) -> int:
         """Append through the node `url`. Return the entry's id, or 0 if it was not acknowledged."""
-        request_id, started_at = (
-            self._record_request(url, f"append {label or text}", text),
-            time.monotonic(),
-        )
+        request_id = self._record_request(url, f"append {label or text}", text)
+        started_at = time.monotonic()
         body = {"message": text, **fields}
         status, response = await request(
             self.ports[url], "POST", "/logs", body, within_s=REQUEST_TIMEOUT_S
@@ -230,10 +228,8 @@ class ClusterControl:
         self, text: str, url: str, *, label: str, **fields: Unpack[AppendFields]
     ) -> None:
         """Append, wait for the commit, and drop the connection without reading the response."""
-        request_id, previous_last_id = (
-            self._record_request(url, f"append {label}", text),
-            self.last_id(url),
-        )
+        request_id = self._record_request(url, f"append {label}", text)
+        previous_last_id = self.last_id(url)
         _, writer = await asyncio.open_connection(HOST, self.ports[url])
         try:
             writer.write(encode_request("POST", "/logs", {"message": text, **fields}))
@@ -244,7 +240,8 @@ class ClusterControl:
 
     async def read(self, url: str, path: str, label: str) -> None:
         """Read from the node `url`, and record the last entry of the response."""
-        request_id, started_at = self._record_request(url, label), time.monotonic()
+        request_id = self._record_request(url, label)
+        started_at = time.monotonic()
         _, response = await request(self.ports[url], "GET", path, within_s=REQUEST_TIMEOUT_S)
         entry = msgspec.convert(
             response[-1] if isinstance(response, list) else response, _ResponseEntry
@@ -283,7 +280,8 @@ class ClusterControl:
                 node.role, node.committed = row.role or "", row.committed_id or 0
                 node.log = {item.id: item.message for item in row.entries or ()}
                 node.received, node.delay_s = {}, round(row.delay_s or 0)
-                node.epoch, node.epochs = row.epoch or 0, {}
+                node.epoch = row.epoch or 0
+                node.epochs = {}
                 node.acked_id = max(node.log, default=0)
                 rows.append(row)
         return rows

@@ -135,7 +135,8 @@ class Lesson:
         """Move pending frames to the latest step, until it is complete."""
         if not self._steps:
             return  # the scene has no caption yet
-        step, count = self._steps[-1], len(self._pending_frames)
+        step = self._steps[-1]
+        count = len(self._pending_frames)
         while self._pending_frames and not step.is_complete:
             frame = self._pending_frames.pop(0)
             step.frames.append(frame)
@@ -149,7 +150,9 @@ class Lesson:
         self._scene_task = start_task(self._play_scene(scene))
 
     async def _play_scene(self, scene: int) -> None:
-        self._scene_index, self._is_scene_over, self._next_pressed = scene, False, None
+        self._scene_index = scene
+        self._is_scene_over = False
+        self._next_pressed = None
         if not await self._cluster.is_in_initial_state():  # otherwise the scene starts immediately
             self._steps = [Step(RESETTING_CAPTION)]
             self._show_step(0)
@@ -166,7 +169,8 @@ class Lesson:
         """Play a scene; return False if its setup had the wrong outcome and must be repeated."""
         await self._cluster.reset()
         self._first_picture = self._cluster.start_scene()
-        self._pending_frames, self._steps = [], []
+        self._pending_frames = []
+        self._steps = []
         try:
             await self.scenes[scene].play(self.narrate, self._cluster)
         except UnexpectedOutcomeError:
@@ -204,7 +208,8 @@ class Lesson:
         self._notify_pages()
 
     def _show_step(self, step: int) -> None:
-        self._step_index, self._is_paused = step, False
+        self._step_index = step
+        self._is_paused = False
         self._playback_id += 1
         self._notify_pages()
 
@@ -216,15 +221,19 @@ class Lesson:
 
     async def watch(self) -> AsyncGenerator[PageUpdate | None, None]:
         """Yield the updates for one page, and None whenever a keepalive is due."""
-        previous, sent_count = None, 0
+        previous = None
+        sent_count = 0
         while True:
-            changed, state = self._changed, self._state()
+            changed = self._changed
+            state = self._state()
             initial_picture = None
             if previous is None or state.playback_id != previous.playback_id:
-                initial_picture, sent_count = self._initial_picture(), 0
+                initial_picture = self._initial_picture()
+                sent_count = 0
             frames = self._steps[self._step_index].frames[sent_count:] if self._steps else []
             if initial_picture is not None or frames or state != previous:
-                previous, sent_count = state, sent_count + len(frames)
+                previous = state
+                sent_count = sent_count + len(frames)
                 yield PageUpdate(state, initial_picture, frames)
                 continue
             with contextlib.suppress(TimeoutError):

@@ -321,10 +321,8 @@ class Recording:
             or now_ms - max(observation.at_ms for observation in self._pending) < EVENT_BURST_GAP_MS
         ):
             return
-        observations, self._pending = (
-            sorted(self._pending, key=lambda observation: observation.at_ms),
-            [],
-        )
+        observations = sorted(self._pending, key=lambda observation: observation.at_ms)
+        self._pending = []
         burst: list[Observation] = []
         for observation in observations:
             if burst and observation.at_ms - burst[-1].at_ms > EVENT_BURST_GAP_MS:
@@ -377,7 +375,8 @@ class Recording:
                 for observation in observations
                 for item in self._apply(observation)
             }
-            picture, at_ms = self.picture(), observations[0].at_ms
+            picture = self.picture()
+            at_ms = observations[0].at_ms
             if messages or picture != self._last_picture:
                 frame_picture = msgspec.structs.replace(picture, messages=tuple(messages.values()))
                 action_ms = max(
@@ -436,7 +435,8 @@ class Recording:
             yield from self._apply_replication(observation)
 
     def _apply_replication(self, observation: Observation) -> Iterator[AnimatedMessage]:
-        node, entry_id = self.nodes[observation.node], observation.id
+        node = self.nodes[observation.node]
+        entry_id = observation.id
         other = self.nodes.get(observation.other)
         match observation.kind:
             case "appended":
@@ -465,10 +465,12 @@ class Recording:
                 node.log = {item: text for item, text in node.log.items() if item <= entry_id}
                 node.acked_id = min(node.acked_id, entry_id)
             case "crashed":
-                node.is_up, node.received = False, {}
+                node.is_up = False
+                node.received = {}
             case "started":
                 self.urls_by_id[observation.other] = observation.node
-                node.is_up, node.role = True, "secondary"
+                node.is_up = True
+                node.role = "secondary"
             case "delayed":
                 node.delay_s = entry_id
             case _:
@@ -514,7 +516,8 @@ class Recording:
             self.requests.append(ClientRequest(observation.id, label, name, options))
             return AnimatedMessage(CLIENT, name, "entry", observation.other or "?")
         request = next(item for item in self.requests if item.id == observation.id)
-        request.response, request.state = observation.text, observation.kind
+        request.response = observation.text
+        request.state = observation.kind
         kind = {"response": "accept", "rejected": "reject"}.get(observation.kind, "lost")
         return AnimatedMessage(name, CLIENT, kind, observation.other)
 

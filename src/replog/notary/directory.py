@@ -108,7 +108,8 @@ class NotaryDirectory:
 
     def write(self, name: str, data: bytes) -> None:
         """Replace a file atomically, and return once it is durable."""
-        path, public = self.path(name), PublicFilesystem()
+        path = self.path(name)
+        public = PublicFilesystem()
         with self._translate_errors("write", name):
             if not public.exists(dirname(path)):
                 public.make_directory(dirname(path))

@@ -28,7 +28,9 @@ class ErasureConsent:
     def __init__(
         self, directory: NotaryDirectory, warn: Callable[[str], None], *, accept_new: bool
     ) -> None:
-        self._directory, self._warn, self._accept_new = directory, warn, accept_new
+        self._directory = directory
+        self._warn = warn
+        self._accept_new = accept_new
         self.pending_ids: set[int] = set()
         self._accepted_ids: set[int] = set()
         # If the file is lost or corrupt, the operator is asked again.
@@ -45,4 +47,5 @@ class ErasureConsent:
             accepted_ids = self._accepted_ids | self.pending_ids
             self._directory.write(_ERASED_FILE, msgspec.json.encode(sorted(accepted_ids)))
             self._warn(f"accepted the erasure of {describe_ids(self.pending_ids)}")
-            self._accepted_ids, self.pending_ids = accepted_ids, set()
+            self._accepted_ids = accepted_ids
+            self.pending_ids = set()

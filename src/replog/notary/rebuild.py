@@ -116,10 +116,12 @@ async def _build_staged_tiles(
     Entries that were trimmed from the log keep their old leaves.
     """
     directory.remove_tree(STAGING_DIRECTORY)
-    staging, builder = NotaryDirectory(directory.path(STAGING_DIRECTORY)), TreeBuilder()
+    staging = NotaryDirectory(directory.path(STAGING_DIRECTORY))
+    builder = TreeBuilder()
 
     def add(leaves: Sequence[bytes]) -> None:
-        leaves, previous_size = [*leaves[: signed.size - builder.size]], builder.size
+        leaves = list(leaves[: signed.size - builder.size])
+        previous_size = builder.size
         for first, last in gaps:
             for entry_id in range(
                 max(first, previous_size + 1), min(last, previous_size + len(leaves)) + 1

@@ -39,7 +39,8 @@ class _NotaryApp:
     """The notary's ASGI application. It also acts as the `ServedProcess` of the HTTP server."""
 
     def __init__(self, directory: NotaryDirectory, metrics: CollectorRegistry) -> None:
-        self._directory, self._metrics = directory, metrics
+        self._directory = directory
+        self._metrics = metrics
         self.stopping = asyncio.Event()
 
     def upgrade(self, transport: asyncio.Transport, head: Headers, rest: bytes) -> bool:
@@ -86,7 +87,8 @@ def serve_in_thread(
     directory: NotaryDirectory, metrics: CollectorRegistry, host: str, port: int
 ) -> Iterator[None]:
     """Serve HTTP while the context is open. Raise ConfigurationError if binding fails."""
-    listeners, app = listen(host, port), _NotaryApp(directory, metrics)
+    listeners = listen(host, port)
+    app = _NotaryApp(directory, metrics)
     loop = asyncio.new_event_loop()
     server = serve(app, app, stop=app.stopping, listeners=listeners)
     thread = Thread(target=loop.run_until_complete, args=(server,), name="http", daemon=True)

@@ -38,7 +38,9 @@ class NotaryService:
         witnesses: Sequence[Witness],
         report: Callable[[str], None],
     ) -> None:
-        self._store, self._notary, self._witnesses = store, notary, witnesses
+        self._store = store
+        self._notary = notary
+        self._witnesses = witnesses
         self._report = report
         self._is_up = self._is_forked = False
         self._failure = ""
@@ -121,7 +123,8 @@ class NotaryService:
             raise
         if not self._is_up:
             self._report(f"signed up to entry {self._store.newest.size}")
-        self._is_up, self._failure = True, ""
+        self._is_up = True
+        self._failure = ""
 
     def _is_cosign_due(self, witness: Witness) -> bool:
         if witness.cosigned_size < self._store.newest.size:

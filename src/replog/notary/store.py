@@ -117,7 +117,8 @@ class CheckpointStore:
 
     def sign(self, size: int, root: bytes) -> None:
         """Sign a tree whose tiles are durable, and which extends or equals the newest one."""
-        previous, now = self.newest, int(time.time())
+        previous = self.newest
+        now = int(time.time())
         assert size > previous.size or root == previous.root, (size, previous.size)
         previous_time = max(self.verifier.timestamp(item) or 0 for item in previous.signatures)
         if now < previous_time:

@@ -46,7 +46,8 @@ class Witness:
         """Create a client. Raise ValueError if the URL or the verifier key is malformed."""
         if not url.startswith(("http://", "https://")):
             raise ValueError(f"expected an http or https URL, got {mask_url_credentials(url)!r}")
-        self._url, self._verifier = url.rstrip("/"), Verifier.parse(key)
+        self._url = url.rstrip("/")
+        self._verifier = Verifier.parse(key)
         self.name = self._verifier.name
         self.cosigned_size = 0
 
@@ -58,7 +59,9 @@ class Witness:
             TransientNotaryError: the witness did not sign, for any other reason.
             NotaryFileError: the tiles are damaged, or the signature cannot be stored.
         """
-        checkpoint, tree, old_size = store.newest, store.tree(), self.cosigned_size
+        checkpoint = store.newest
+        tree = store.tree()
+        old_size = self.cosigned_size
         for _ in range(ATTEMPTS_MAX):
             proof = "".join(map(base64_line, tree.consistency_proof(old_size)))
             status, body = await self._post(f"old {old_size}\n{proof}\n{checkpoint.note}")

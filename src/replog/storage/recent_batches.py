@@ -65,7 +65,8 @@ class RecentBatches:
         batches = self._by_previous_hash
         batch = batches.get(after.hash)
         payloads: list[bytes] = []
-        head, size = after, 0
+        head = after
+        size = 0
         while batch is not None and batch.head.last_id <= through:
             size += len(batch.payload)
             if payloads and size > size_max:

@@ -133,7 +133,9 @@ class SpaceReserve:
         A copy of the directory may have made it sparse or compressed, or may share its blocks. The
         old file stays until the new one is complete, because another program could take its space.
         """
-        filesystem, size, new_path = self._filesystem, self._size(), f"{self._path}.new"
+        filesystem = self._filesystem
+        size = self._size()
+        new_path = f"{self._path}.new"
         if size:
             try:
                 if filesystem.exists(new_path):

@@ -41,7 +41,8 @@ def read_tail(segment_set: SegmentSet, segment: Segment) -> TrimmedTail | None:
 
     Unlike other reads, this reports no damage, because the segment needs no repair.
     """
-    head, size = segment.stop.head, segment.stop.offset
+    head = segment.stop.head
+    size = segment.stop.offset
     try:
         with closing(segment_set.open(segment)) as file:
             trailer_line, newline, data = _read_from_last_entry_trailer(file, size).partition(b"\n")
@@ -56,9 +57,11 @@ def read_tail(segment_set: SegmentSet, segment: Segment) -> TrimmedTail | None:
 
 def _read_from_last_entry_trailer(file: File, size: int) -> bytes:
     """Return the bytes from the trailer of the last batch with entries up to `size`, or b""."""
-    start, length = size, _FIRST_READ_BYTES
+    start = size
+    length = _FIRST_READ_BYTES
     while start:
-        start, length = max(0, size - length), 8 * length
+        start = max(0, size - length)
+        length = 8 * length
         data = file.read_at(start, size - start)
         if (entry_at := data.rfind(_NEWLINE_AND_ENTRY_PREFIX)) != -1:
             return data[data.find(NEWLINE_AND_TRAILER_PREFIX, entry_at) + 1 :]

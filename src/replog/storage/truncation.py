@@ -80,13 +80,15 @@ def plan_truncation(segment_set: SegmentSet, to: Head) -> TruncationPlan:
         if segment_set.damage and segment_set.head.position <= to.position:
             raise DamagedLogError(damage_message(segment_set.damage[0]))
         raise StorageError(f"cannot truncate the log: it has no batch that ends at {to}")
-    segment, offset = location[0], location[1].offset
+    segment = location[0]
+    offset = location[1].offset
     segments = segment_set.segments
     if segment not in segments:  # a reader just found damage in it
         raise DamagedLogError(damage_message(segment_set.damage[0]))
     index = segments.index(segment)
     if offset == 0 and index > 0:
-        segment, index = segments[index - 1], index - 1
+        segment = segments[index - 1]
+        index = index - 1
         offset = segment.stop.offset
     prefix = segment_set.verified_prefix(segment, offset)
     end = prefix.stop

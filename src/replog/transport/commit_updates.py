@@ -84,7 +84,8 @@ class CommitUpdateBuffer:
         self._send = lambda _: None
 
     def _take(self) -> CommitUpdate | None:
-        update, self._update = self._update, None
+        update = self._update
+        self._update = None
         if self._scheduled_flush is not None:
             self._scheduled_flush.cancel()
             self._scheduled_flush = None

@@ -136,7 +136,8 @@ class FollowerReads:
         """Handle the leader's read index response."""
         if response.request_number != self._request_number or self._request_sent_at is None:
             return
-        sent_at, self._request_sent_at = self._request_sent_at, None
+        sent_at = self._request_sent_at
+        self._request_sent_at = None
         if response.committed_id is None:
             self._fail_read_index_waiters(out)
             return
@@ -204,7 +205,8 @@ class FollowerReads:
         if self.caught_up_at is not None:
             for request in self._plain_reads.pop_arrived_before(self.caught_up_at):
                 self._respond(request, out)
-        oldest, now = self._plain_reads.oldest_arrival, self._state.now
+        oldest = self._plain_reads.oldest_arrival
+        now = self._state.now
         is_due = oldest is not None and now >= max(
             Tick(oldest + READ_INDEX_REQUEST_DELAY), self._next_request_at
         )
@@ -401,7 +403,8 @@ class FreshReads:
 
     def pop_all(self) -> Iterator[RequestId]:
         """Remove and yield every read."""
-        waiting, self.waiting = self.waiting, {}
+        waiting = self.waiting
+        self.waiting = {}
         self._prune_heaps()
         self._by_round.clear()
         yield from waiting

@@ -36,7 +36,9 @@ class DiskMonitor:
     """Tracks how long one leader waits for its disk. Times are as coarse as the core's ticks."""
 
     def __init__(self, state: RaftState, replicas: Replicator, leader: LeaderView) -> None:
-        self._state, self._replicas, self._leader = state, replicas, leader
+        self._state = state
+        self._replicas = replicas
+        self._leader = leader
         self._waiting_since: Tick | None = None
         """When a batch began to wait for the disk; None while the disk is idle."""
         self._progress_at = state.now
@@ -60,7 +62,8 @@ class DiskMonitor:
 
     def record_persisted(self) -> bool:
         """Record that a batch is durable. Return whether the disk is too slow to keep leading."""
-        since, self._waiting_since = self._waiting_since, None
+        since = self._waiting_since
+        self._waiting_since = None
         now = self._state.now
         if since is None or not self._is_slow_only_here(Tick(now - since)):
             self._slow_batches = 0
@@ -86,7 +89,8 @@ class DiskMonitor:
         return len(fast) >= majority(len(self._leader.voters))
 
     def _voter_latencies(self) -> list[Tick]:
-        now, voters = self._state.now, self._leader.voters
+        now = self._state.now
+        voters = self._leader.voters
         peers = self._replicas.peers
         return [peer.latency(now) for peer in peers if peer.is_active and peer.node_id in voters]
 

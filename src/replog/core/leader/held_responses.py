@@ -48,7 +48,9 @@ class HeldResponses:
     """
 
     def __init__(self, state: RaftState, reads: LeaderReads, leader: LeaderView) -> None:
-        self._state, self._reads, self._leader = state, reads, leader
+        self._state = state
+        self._reads = reads
+        self._leader = leader
         self.waiting: dict[RequestId, HeldResponse] = {}
 
     def hold(

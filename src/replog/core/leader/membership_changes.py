@@ -38,7 +38,9 @@ class MembershipChanges:
         seed_urls: tuple[str, ...],
         will_elect: bool,
     ) -> None:
-        self._state, self._replicas, self._remotes = state, replicas, remotes
+        self._state = state
+        self._replicas = replicas
+        self._remotes = remotes
         self._will_elect = will_elect
         self._updates_own_address = bool(seed_urls)
         """Whether to record this node's URLs. Without seeds, they may be unusable defaults."""

@@ -387,7 +387,8 @@ class MatchSearch:
         Returns whether `matched_head` is now the last common batch.
         """
         assert self.last_response is not None, f"no probe response lists {heads}"
-        below, above = self.last_response.head_below, self.last_response.head_above
+        below = self.last_response.head_below
+        above = self.last_response.head_above
         is_present = dict(zip(heads, present, strict=True))
         same_id_heads = (*self.last_response.same_id_heads, below)
         if not is_present[below]:

@@ -49,7 +49,9 @@ class LeaderReads:
     """
 
     def __init__(self, state: RaftState, replicas: Replicator, leader: LeaderView) -> None:
-        self._state, self._replicas, self._leader = state, replicas, leader
+        self._state = state
+        self._replicas = replicas
+        self._leader = leader
         self.confirmed_at = self._next_round_at = state.now
         self._deferred_reads: dict[RequestId, tuple[ReadRequested, Tick | None]] = {}
         """The reads that wait for the epoch's first commit, each with its deadline."""
@@ -119,7 +121,8 @@ class LeaderReads:
     def _respond_to_read(
         self, request: RequestId, out: list[Effect], *, is_fresh_enough: bool = True
     ) -> None:
-        state, has_leader = self._state, True
+        state = self._state
+        has_leader = True
         lag: Tick | None = (
             Tick(state.now - self.confirmed_at) if self._leader.has_other_voters else NO_LAG
         )
@@ -139,7 +142,8 @@ class LeaderReads:
         if is_any_deferred and self._leader.knows_commit_index:
             for event in self.take_deferred_reads():
                 self.handle_read(event, out)
-            requests, self._deferred_read_indexes = self._deferred_read_indexes, []
+            requests = self._deferred_read_indexes
+            self._deferred_read_indexes = []
             for link, number in requests:
                 self.handle_read_index(link, number, out)
         if self._reads.waiting:
@@ -227,7 +231,8 @@ class LeaderReads:
 
     def _maybe_finish_leader_check(self, out: list[Effect]) -> None:
         """Complete the round in flight once a majority of the current voters has confirmed it."""
-        check, voters = self._leader_check, self._leader.voters
+        check = self._leader_check
+        voters = self._leader.voters
         if check is None:
             return
         count = sum(voter == self._state.node_id for voter in voters)
@@ -235,7 +240,8 @@ class LeaderReads:
         if count < majority(len(voters)):
             return
         self._leader_check = None
-        self.confirmed_at, self.confirmed_round = check.started_at, check.round_number
+        self.confirmed_at = check.started_at
+        self.confirmed_round = check.round_number
         for other in self._replicas.peers:
             if other.link is not None:
                 other.heartbeat_tick = check.follower_ticks.get(other.link, NO_TICK)

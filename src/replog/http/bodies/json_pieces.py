@@ -47,13 +47,17 @@ def split_into_pieces(text: bytes) -> Iterator[Piece]:
 
     For example, `{"a":[1,2]}` is read as `{"a":[1,0]}` and `{"":[0,2]}`.
     """
-    masked, start, prefix, brackets = mask_escapes(text), 0, b"", bytearray()
+    masked = mask_escapes(text)
+    start = 0
+    prefix = b""
+    brackets = bytearray()
     while end := _end_of_piece(masked, start):
         _track_open_brackets(brackets, masked[start:end])
         suffix = b'"":0' if brackets.endswith(b"{") else b"0"
         checkpoint()
         yield Piece(start, end, prefix, suffix + brackets[::-1].translate(_CLOSING_BRACKETS))
-        start, prefix = end, bytes(brackets).replace(b"{", b'{"":') + b"0,"
+        start = end
+        prefix = bytes(brackets).replace(b"{", b'{"":') + b"0,"
     checkpoint()
     yield Piece(start, len(text), prefix, b"")
 
@@ -73,7 +77,8 @@ def decode_string(text: bytes | msgspec.Raw) -> str:
     """Return the value of a JSON string. Raises: msgspec.DecodeError, UnicodeDecodeError."""
     if len(text) <= _WHOLE_VALUE_BYTES_MAX or (view := memoryview(text))[0] != ord('"'):
         return _decode_string(text)
-    content, parts = view[1:-1], []
+    content = view[1:-1]
+    parts = []
     while content:
         checkpoint()
         part, size = _decode_start_of_string(content)
@@ -96,15 +101,18 @@ def is_nested_deeper(value: bytes, depth_max: int) -> bool:
     if len(value.translate(None, _ALL_BUT_OPENING_BRACKETS)) <= depth_max:
         return False
     masked = mask_escapes(value) if b"\\" in value else value
-    depth, open_quote = 0, b""
+    depth = 0
+    open_quote = b""
     for start in range(0, len(masked), PIECE_BYTES):
         checkpoint()
         piece = masked[start : start + PIECE_BYTES]
         steps = open_quote + piece.translate(_BRACKET_TO_DEPTH_CHANGE, _NON_STRUCTURAL_BYTES)
         parts = steps.replace(b'""', b"").split(b'"')
-        steps, open_quote = b"".join(parts[::2]), b"" if len(parts) % 2 else b'"'
+        steps = b"".join(parts[::2])
+        open_quote = b"" if len(parts) % 2 else b'"'
         # Without the innermost pairs, far fewer brackets remain, and at most one level is lost.
-        inner, free_levels = steps.replace(b"\x01\xff", b""), depth_max - depth
+        inner = steps.replace(b"\x01\xff", b"")
+        free_levels = depth_max - depth
         if _peak(inner) >= free_levels and _peak(steps) > free_levels:
             return True
         depth += 2 * inner.count(b"\x01") - len(inner)
@@ -125,10 +133,11 @@ def skip_nested(masked: bytearray, offset: int, depth: int) -> tuple[int, int]:
             return offset, depth
         steps = masked[offset:end].translate(_BRACKET_TO_DEPTH_CHANGE, _NON_STRUCTURAL_BYTES)
         outside_strings = b"".join(steps.split(b'"')[::2])
-        depths = [*accumulate(memoryview(outside_strings).cast("b"), initial=depth)]
+        depths = list(accumulate(memoryview(outside_strings).cast("b"), initial=depth))
         if min(depths) <= 0:
             return offset, depth
-        offset, depth = end, depths[-1]
+        offset = end
+        depth = depths[-1]
 
 
 def _peak(steps: bytes) -> int:

@@ -91,7 +91,8 @@ def escape_invalid_utf8(data: bytes, *, is_json: bool) -> bytes:
 
 def escape_lone_surrogates(text: bytes) -> bytes:
     r"""Escape the backslash of each `\uD800` to `\uDFFF` that is not in a pair."""
-    result, start = bytearray(), 0
+    result = bytearray()
+    start = 0
     for escape in _SURROGATE_ESCAPE_PATTERN.finditer(text):
         checkpoint()
         if escape[1]:
@@ -120,7 +121,7 @@ def split_values(text: bytes, *, is_inline: bool = False) -> Iterator[bytes]:
     start = 0
     with suppress(msgspec.DecodeError):
         for chunk in chunks_of_lines(text):
-            yield from [*map(compact, filter(bytes.strip, chunk.split(b"\n")))]
+            yield from list(map(compact, filter(bytes.strip, chunk.split(b"\n"))))
             start += len(chunk)
         return
     rest = text[start:]
@@ -166,7 +167,8 @@ def object_members(text: bytes) -> Iterator[ObjectMember]:
 
 def members_at_ends(text: bytes, count: int) -> list[ObjectMember]:
     """Return the first and last `count` of `object_members`, without examining those between."""
-    first, offset = [], len(b"{")
+    first = []
+    offset = len(b"{")
     for member in islice(object_members(text), count):
         first.append(member)
         offset += len(member.text()) + len(b",")

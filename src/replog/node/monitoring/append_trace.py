@@ -68,7 +68,8 @@ class AppendTrace:
         self._offered: Batches | None = None
         """The new entries in the current event, which the core may still reject."""
         self._batches_in_a_row = 0
-        self._last_id, self._grown_at = NO_ENTRY, Tick(0)
+        self._last_id = NO_ENTRY
+        self._grown_at = Tick(0)
 
     @property
     def is_enabled(self) -> bool:
@@ -79,7 +80,8 @@ class AppendTrace:
         if follower := self._traced_follower():  # A delay or a full disk is not a pause.
             last_id = follower.state.receive_buffer.last_received_head.last_id
         if last_id != self._last_id:
-            self._last_id, self._grown_at = last_id, now
+            self._last_id = last_id
+            self._grown_at = now
         elif now - self._grown_at >= ticks(PAUSE_S):
             self._batches_in_a_row = 0
 

@@ -31,7 +31,8 @@ class HostMonitor:
 
     def check(self) -> None:
         """Check the host. This takes microseconds; call it about once a second."""
-        previous, self.problem = self.problem, self._check_disk_hang() or _check_open_file_limit()
+        previous = self.problem
+        self.problem = self._check_disk_hang() or _check_open_file_limit()
         status = None if self.problem is None else self.problem.status
         if previous is not None and previous.status != status:
             _log.warning(

@@ -19,7 +19,8 @@ def list_members(core: Raft) -> tuple[Member, ...]:
 
     Without failover, the log has no membership, and only the ids of connected nodes are known.
     """
-    state, master_id = core.state, node_id_from_owner(core.voted_for)
+    state = core.state
+    master_id = node_id_from_owner(core.voted_for)
     if core.members is not None:
         nodes = sorted(core.members.nodes, key=lambda node: node.node_id != master_id)
         return tuple(structs.replace(node, url=distinct_url(node, nodes)) for node in nodes)
@@ -38,7 +39,8 @@ def list_members(core: Raft) -> tuple[Member, ...]:
 
 def reported_master_url(core: Raft) -> str | None:
     """Return the URL that this node's master has sent, or its peer URL if that one is shared."""
-    url, members = core.state.leader_url, core.members
+    url = core.state.leader_url
+    members = core.members
     master = None if members is None else members.get(node_id_from_owner(core.voted_for))
     if members is None or master is None:
         return url

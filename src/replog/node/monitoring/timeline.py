@@ -105,7 +105,8 @@ class LogGrowthHistory:
 
     def _downsample(self, now: float) -> None:
         samples = list(zip(self._ids, self._times, strict=True))
-        self._ids, self._times = [], []
+        self._ids = []
+        self._times = []
         for last_id, recorded_at in samples:
             if (
                 not self._times
@@ -139,7 +140,8 @@ class Timeline:
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:
         """`url` is the node's own URL."""
-        self.append_latencies, self.fsync_latencies = LatencyHistogram(), LatencyHistogram()
+        self.append_latencies = LatencyHistogram()
+        self.fsync_latencies = LatencyHistogram()
         self.entry_count = self.epoch_changes = 0
         self._epoch = NO_EPOCH
         self._current_appends = LatencyHistogram()
@@ -296,15 +298,14 @@ class Timeline:
         self._events.append(NodeEvent(seq, recorded_at, url, kind, entries, seconds))
 
     def _end_second(self, last_id: EntryId) -> None:
-        appends, syncs, replications = (
-            self._current_appends,
-            self._current_fsyncs,
-            self._current_replications,
-        )
+        appends = self._current_appends
+        syncs = self._current_fsyncs
+        replications = self._current_replications
         # The disk thread may still add an fsync to the old histogram; that sample is lost.
         self._current_appends, self._current_fsyncs = LatencyHistogram(), LatencyHistogram()
         self._current_replications = defaultdict(LatencyHistogram)
-        previous_id, self._last_id = self._last_id, last_id
+        previous_id = self._last_id
+        self._last_id = last_id
         assert previous_id is not None, "`sample` sets the last id before it ends a second"
         self.entry_count += max(0, last_id - previous_id)
         self.append_latencies.merge(appends)

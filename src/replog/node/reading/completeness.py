@@ -54,7 +54,9 @@ class Completeness:
             stored_tail: what an earlier process was still waiting for.
             store_tail: queues a write of that value, in order with the core's disk jobs.
         """
-        self._core, self._stored_tail, self._store_tail = core, stored_tail, store_tail
+        self._core = core
+        self._stored_tail = stored_tail
+        self._store_tail = store_tail
         self.has_caught_up = False
         self._needs_first_commit_index = not core.state.intact_id
         self._awaited_tail = MissingTail(NO_ENTRY, is_damaged=False)
@@ -84,7 +86,8 @@ class Completeness:
         self._update_caught_up()
         if self.has_caught_up:
             return None
-        visible_id, through_id = self._core.state.visible_id, self._awaited_tail.last_id
+        visible_id = self._core.state.visible_id
+        through_id = self._awaited_tail.last_id
         if self._awaited_tail.is_damaged and visible_id < through_id:
             return IncompleteLog(
                 LOST_ENTRIES_REASON, is_damaged=True, intact_id=visible_id, committed_id=through_id
@@ -137,7 +140,8 @@ class Completeness:
     def _update_caught_up(self) -> None:
         if not self.has_caught_up:
             self._record_first_commit_index()
-            leader, lag = self._core.leader, self._core.follower.reads.lag
+            leader = self._core.leader
+            lag = self._core.follower.reads.lag
             self.has_caught_up = lag is not None if leader is None else leader.is_serving
 
     def _store_missing_tail(self) -> None:
@@ -146,7 +150,9 @@ class Completeness:
         An empty node records this before it knows how much it must copy. A crash could otherwise
         keep its first entries, and lose the record.
         """
-        state, tail, awaited = self._core.state, None, self._awaited_tail
+        state = self._core.state
+        tail = None
+        awaited = self._awaited_tail
         is_unknown = self._needs_first_commit_index and not awaited.last_id
         if not self.has_caught_up and state.applied_id < awaited.last_id:
             tail = awaited

@@ -53,8 +53,10 @@ class Pacer:
     """Chooses the builder's pace from the growth of the log."""
 
     def __init__(self) -> None:
-        self._visible_id, self._appended_at = 0, -inf
-        self._speedup, self._beside_appends = 1.0, SLOWEST
+        self._visible_id = 0
+        self._appended_at = -inf
+        self._speedup = 1.0
+        self._beside_appends = SLOWEST
         """`_speedup` is the ratio of work to pauses, relative to that of `SLOWEST`."""
 
     def observe(self, visible_id: int, now: float) -> None:
@@ -86,7 +88,9 @@ class FieldIndexer:
         is_disk_full: Callable[[], bool],
     ) -> None:
         """A disabled index is deleted from the disk."""
-        self._index, self._commit_watcher, self._is_disk_full = index, commit_watcher, is_disk_full
+        self._index = index
+        self._commit_watcher = commit_watcher
+        self._is_disk_full = is_disk_full
         self._thread: threading.Thread | None = None
         self._pacer = Pacer()
         """It belongs to the thread while that runs."""

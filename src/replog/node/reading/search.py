@@ -59,13 +59,17 @@ class Search:
         self, count: int, first: EntryId, last: EntryId, within_s: float = inf
     ) -> LastMatches:
         """Find the last `count` matches in the range. At least one window is scanned."""
-        first_match, window, deadline = NO_ENTRY, WINDOW_ENTRIES_MIN, monotonic() + within_s
+        first_match = NO_ENTRY
+        window = WINDOW_ENTRIES_MIN
+        deadline = monotonic() + within_s
         has_timed_out = False
         while first <= last and count:
             start = EntryId(max(first, last + 1 - window))
             if start > first and not has_timed_out:
                 start = max(first, await self._steps.widen_backwards(start, last))
-            ids, next_id, window_deadline = list[EntryId](), start, monotonic() + within_s
+            ids: list[EntryId] = []
+            next_id = start
+            window_deadline = monotonic() + within_s
             while next_id == start or (next_id <= last and monotonic() < window_deadline):
                 matches = (await self._step(next_id, last)).matches
                 ids += matches.ids
@@ -75,8 +79,10 @@ class Search:
                 has_timed_out = True
                 continue
             if ids := ids[-count:]:
-                first_match, count = ids[0], count - len(ids)
-            last, window = EntryId(start - 1), min(2 * window, WINDOW_ENTRIES_MAX)
+                first_match = ids[0]
+                count = count - len(ids)
+            last = EntryId(start - 1)
+            window = min(2 * window, WINDOW_ENTRIES_MAX)
             if monotonic() >= deadline:
                 break
         return LastMatches(first_match, count, last if first <= last and count else NO_ENTRY)
@@ -88,11 +94,13 @@ class Search:
 
         Return the id of the last match or 0, and the id at which to continue, if any.
         """
-        last_match, deadline = NO_ENTRY, monotonic() + within_s
+        last_match = NO_ENTRY
+        deadline = monotonic() + within_s
         while first <= last and limit:
             matches = (await self._step(first, last)).matches
             if ids := matches.ids[:limit]:
-                last_match, limit = ids[-1], limit - len(ids)
+                last_match = ids[-1]
+                limit = limit - len(ids)
             first = EntryId((matches.last if limit else last_match) + 1)
             if monotonic() >= deadline:
                 break
@@ -107,7 +115,8 @@ class Search:
             ids = step.matches.ids
             if len(ids) > limit:
                 return (ids[limit - 1] if limit else end), ids[limit]
-            end, limit = ids[-1], limit - len(ids)
+            end = ids[-1]
+            limit = limit - len(ids)
         return end, None
 
     async def entries(self, first: EntryId, last: EntryId) -> AsyncGenerator[bytes, None]:

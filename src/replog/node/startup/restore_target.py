@@ -89,7 +89,8 @@ def open_restore_target(directory: str, *, is_archive: bool = False) -> Iterator
         ReplogError: the directory is in use, holds a log, or cannot be written.
     """
     require_mounted(directory)
-    filesystem, path = PosixFilesystem(), Path(directory)
+    filesystem = PosixFilesystem()
+    path = Path(directory)
     is_new = not os.path.exists(directory)
     with closing(lock_directory(filesystem, directory)):
         before = load_state(filesystem, directory)

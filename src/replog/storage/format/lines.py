@@ -204,7 +204,7 @@ def entry_lines(first_id: int, messages: Sequence[bytes]) -> bytes:
             [b'{"id":%d,"message":%b}\n' % one for one in enumerate(messages, first_id)]
         )
     # msgspec formats the ids, so that no Python code runs per entry.
-    ids = _encode_json([*range(first_id, first_id + len(messages))])[1:-1]
+    ids = _encode_json(list(range(first_id, first_id + len(messages))))[1:-1]
     template = b'{"id":%b,"message":%%b}\n' % ids.replace(b",", b',"message":%b}\n{"id":')
     return template % tuple(messages)
 

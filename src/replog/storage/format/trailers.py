@@ -545,7 +545,8 @@ def find_trailer(payload: bytes, entries_start: int, start: int) -> tuple[int, T
     if match.end() - start > BATCH_BYTES_MAX:
         raise MalformedLineError(f"the batch is longer than {BATCH_BYTES_MAX} bytes")
     first, last, epoch, committed, time, encoded_fields, seal, prev, hash_hex = match.groups()
-    first_id, last_id = EntryId(int(first)), EntryId(int(last))
+    first_id = EntryId(int(first))
+    last_id = EntryId(int(last))
     keys_and_topics = parse_plain_keys_and_topics(encoded_fields, first=first_id, last=last_id)
     if keys_and_topics is None:
         return _find_trailer_slow(payload, entries_stop, start)
@@ -670,13 +671,17 @@ def hash_of_trailer(window: bytes, start: int, last: EntryId) -> bytes | None:
         return None
     plain = PLAIN_TRAILER_PATTERN.match(window, start)
     if plain is not None:
-        first_id, last_id, hash_hex = int(plain[1]), int(plain[2]), plain[_TRAILER_HASH_GROUP]
+        first_id = int(plain[1])
+        last_id = int(plain[2])
+        hash_hex = plain[_TRAILER_HASH_GROUP]
     else:
         try:
             trailer = parse_trailer(window[start : window.find(b"\n", start) + 1])
         except MalformedLineError:
             return None
-        first_id, last_id, hash_hex = trailer.first_id, trailer.last_id, trailer.hash
+        first_id = trailer.first_id
+        last_id = trailer.last_id
+        hash_hex = trailer.hash
     return hash_hex if first_id <= last <= last_id else None
 
 
@@ -703,7 +708,8 @@ def trailers_with_topics(payload: bytes) -> Iterator[tuple[BatchOrigin, Topics]]
     """Yield each trailer in the verified `payload` that has topics, with its parsed topics."""
     offset = payload.find(_TOPICS_PREFIX)
     while offset != -1:
-        start, stop = payload.rfind(b"\n", 0, offset) + 1, payload.index(b"\n", offset) + 1
+        start = payload.rfind(b"\n", 0, offset) + 1
+        stop = payload.index(b"\n", offset) + 1
         # The match may be a consumer named "topics", which a header lists too.
         if payload.startswith(TRAILER_PREFIX, start):
             trailer = parse_origin(payload[start:stop])

@@ -89,7 +89,8 @@ class StoredConsumers:
 
     def _load(self) -> Consumers | None:
         if not self._is_cached:
-            self._cached, self._is_cached = retry_if_replaced(self._scan), True
+            self._cached = retry_if_replaced(self._scan)
+            self._is_cached = True
         return self._cached
 
     def _scan(self) -> Consumers | None:

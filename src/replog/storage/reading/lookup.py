@@ -228,7 +228,8 @@ class OpenSegment:
         Interpolation finds the line at once if lines have similar lengths. Every second step is a
         bisection, which keeps the number of reads logarithmic if they do not.
         """
-        size, is_interpolating = INITIAL_SEARCH_READ_BYTES, True
+        size = INITIAL_SEARCH_READ_BYTES
+        is_interpolating = True
         while True:
             middle = (bounds.start + bounds.stop) // 2
             guess = bounds.estimate_offset(id) if is_interpolating else middle
@@ -243,7 +244,8 @@ class OpenSegment:
             if other is None:  # The bytes that were read all belong to one long line.
                 size *= 2
             elif (other_id := int(other[1])) > id:
-                stop, last_id = start + other.start(), EntryId(other_id - 1)
+                stop = start + other.start()
+                last_id = EntryId(other_id - 1)
                 bounds = EntryByteRange(bounds.start, stop, bounds.first_id, last_id)
             else:
                 first_id = EntryId(min(other_id + 1, id))
@@ -561,15 +563,11 @@ def _read_batches(
         return None
     segment, start = location
     with OpenSegment(segment_set, segment) as open_segment:
-        stop, is_within_limit = (
-            open_segment.index.point_at_or_before_offset(start.offset + size_max),
-            True,
-        )
+        stop = open_segment.index.point_at_or_before_offset(start.offset + size_max)
+        is_within_limit = True
         if stop.offset <= start.offset:  # no other index point lies within `size_max`
-            stop, is_within_limit = (
-                open_segment.index.point_after_offset(start.offset) or segment.stop,
-                False,
-            )
+            stop = open_segment.index.point_after_offset(start.offset) or segment.stop
+            is_within_limit = False
         payload = open_segment.read(start.offset, stop.offset)
         if is_within_limit and stop.head.last_id <= through:
             if not payload.endswith(hexlify(stop.head.hash) + LINE_END):

@@ -68,7 +68,8 @@ def read_origins(segment_set: SegmentSet) -> Origins:
 
     def attempt() -> Origins:
         # The restored segments come first, and the last of them has the complete list.
-        known, segments = segment_set.damage, segment_set.segments
+        known = segment_set.damage
+        segments = segment_set.segments
         count = bisect_left(segments, 1, key=lambda segment: not origins_of(segment))
         if count == len(segments) and (damage := known or segment_set.damage):
             raise DamagedLogError(damage_message(damage[0]))  # It may hide that last segment.

@@ -62,7 +62,8 @@ def try_read_page(segment_set: SegmentSet, first: EntryId, last: EntryId) -> Pag
     stop = segment.stop
     if stop.head.last_id < last or (index := segment_set.stored_index(segment)) is None:
         return None
-    bounds, end = index.range_containing(first, last, stop), index.end_of_large_batch(last)
+    bounds = index.range_containing(first, last, stop)
+    end = index.end_of_large_batch(last)
     files = segment_set.open_files
     try:
         file = files.borrow(segment)
@@ -241,7 +242,8 @@ class EntryReader:
         return open_segment
 
     def _read_whole_lines(self, open_segment: OpenSegment) -> bytes:
-        start, size = self._offset, self._window_bytes
+        start = self._offset
+        size = self._window_bytes
         while True:
             # Prefer to stop at a batch boundary, which avoids a copy to drop a partial line.
             end = open_segment.indexed_boundary_before(start + size).offset

@@ -220,7 +220,8 @@ def _agrees_with_mark(
     mark = marks.durable
     if mark is None or mark.order <= damage.sort_key:
         return True
-    end, first_id = parts[-1].stop, parse_segment_name(parts[-1].name)
+    end = parts[-1].stop
+    first_id = parse_segment_name(parts[-1].name)
     assert first_id is not None, parts[-1].name
     if DurableMark(end.head, first_id, end.offset).may_precede(mark):
         return True  # a partial repair; the rest of the range stays damaged
@@ -237,9 +238,11 @@ def _plan_file_changes(
     """
     first, last = parts[0], parts[-1]
     if stop is None:
-        stop_name, stop_offset = last.name, last.stop.offset
+        stop_name = last.name
+        stop_offset = last.stop.offset
     else:
-        stop_name, stop_offset = stop.file.name, stop.start.offset
+        stop_name = stop.file.name
+        stop_offset = stop.start.offset
         if last.seals_segment if stop_offset else last.name == stop_name:
             raise BadBatch(0, "the repair data and this log end a segment at different batches")
         if stop_offset and last.name != stop_name:
@@ -326,8 +329,10 @@ def _write_repaired_file(disk: DataFiles, part: _RepairPart, plan: RepairPlan) -
 
 
 def _copy_suffix(disk: DataFiles, plan: RepairPlan, target: File, offset: int) -> bool:
-    name, start = plan.suffix.name, plan.suffix.start
-    shift, has_zeros = offset - start, False
+    name = plan.suffix.name
+    start = plan.suffix.start
+    shift = offset - start
+    has_zeros = False
     for damaged in plan.damaged_in_suffix:
         assert start <= damaged.start <= damaged.stop <= plan.suffix.stop, (damaged, plan.suffix)
         copy_range(disk, FileRange(name, start, damaged.start), target, start + shift)

@@ -61,7 +61,8 @@ class AckTracker:
                 min(committed_id, acknowledged_id(durable_ids, copies=min(copies, nodes)))
             )
         ):
-            last_id, acks = append.last_id, len(durable_ids)
+            last_id = append.last_id
+            acks = len(durable_ids)
             if last_id > min_durable_id:
                 acks = sum([durable_id >= last_id for durable_id in durable_ids])
             if missing_id is None:

@@ -138,7 +138,8 @@ class Batcher:
             if event.author != author:
                 author = event.author
                 authors.append((next_id, author))
-            append.first_id, next_id = next_id, EntryId(next_id + len(event.messages))
+            append.first_id = next_id
+            next_id = EntryId(next_id + len(event.messages))
             append.last_id = EntryId(next_id - 1)
             self.in_flight[request] = append
         for _ in self.in_flight:
@@ -148,8 +149,9 @@ class Batcher:
 
     def take_in_flight(self) -> list[Append]:
         """Remove and return the appends of the batch in flight, once its outcome is known."""
-        appends, self.in_flight = self.in_flight, {}
-        return [*appends.values()]
+        appends = self.in_flight
+        self.in_flight = {}
+        return list(appends.values())
 
     def take_appends_with_keys(self) -> list[Append]:
         """Remove and return the queued appends that have idempotency keys."""
@@ -160,8 +162,9 @@ class Batcher:
 
     def take_queue(self) -> list[Append]:
         """Remove and return all queued appends, which will not be stored."""
-        queue, self.queue = self.queue, OrderedDict()
-        return [*queue.values()]
+        queue = self.queue
+        self.queue = OrderedDict()
+        return list(queue.values())
 
     def abandon(self, request: RequestId) -> Append | None:
         """Handle a client's disconnect. An append that already has ids is still stored.

@@ -95,7 +95,8 @@ class KeyWindow:
         """Remember entries' topics, so that a key that N customers use does not cost N reads."""
         self._topics_by_id.update(topics)
         if len(self._topics_by_id) > self.size_entries * 5 // 4:  # The slack makes this rare.
-            first_id, known = self.first_id(last_id), self._topics_by_id.items()
+            first_id = self.first_id(last_id)
+            known = self._topics_by_id.items()
             self._topics_by_id = {one: topic for one, topic in known if one >= first_id}
 
     def candidate_ids(
@@ -108,7 +109,8 @@ class KeyWindow:
         if self._ids_by_hash.keys().isdisjoint(map(hash, _present(keys))):
             return None
         stored_ids = [() if key is None else self._ids_by_hash.get(hash(key), ()) for key in keys]
-        first_id, topics = self.first_id(last_id), self._topics_by_id
+        first_id = self.first_id(last_id)
+        topics = self._topics_by_id
 
         def may_count(one: EntryId) -> bool:
             return one >= first_id and (one not in topics or topics[one].startswith(scope))

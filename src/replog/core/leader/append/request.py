@@ -36,7 +36,8 @@ class Append(msgspec.Struct, gc=False):
     @property
     def topic_conditions(self) -> TopicConditions:
         """The append's preconditions by topic; empty if no precondition names a topic."""
-        expect, topics = self.event.expect, self.event.topics
+        expect = self.event.expect
+        topics = self.event.topics
         if not isinstance(expect, int):
             return expect or {}
         return {topics[0]: expect} if topics and topics[0] is not None else {}
@@ -51,7 +52,8 @@ class Append(msgspec.Struct, gc=False):
 
     def has_same_content(self, other: Append) -> bool:
         """Return whether both appends have the same messages, keys and topics."""
-        mine, theirs = self.event, other.event
+        mine = self.event
+        theirs = other.event
         return (mine.keys, mine.messages, mine.topics) == (
             theirs.keys,
             theirs.messages,
@@ -64,5 +66,7 @@ class Append(msgspec.Struct, gc=False):
 
     def mark_replayed(self, first_id: EntryId, last_id: EntryId) -> Append:
         """Mark this append as a duplicate of the stored entries with these ids, and return it."""
-        self.first_id, self.last_id, self.is_replayed = first_id, last_id, True
+        self.first_id = first_id
+        self.last_id = last_id
+        self.is_replayed = True
         return self

@@ -30,7 +30,8 @@ class Adoption:
     """
 
     def __init__(self, state: RaftState, replicas: Replicator) -> None:
-        self._state, self._replicas = state, replicas
+        self._state = state
+        self._replicas = replicas
         self.donor: Peer | None = None
         self._link: LinkId | None = None
         """The link on which the donor's response is arriving; None once the response has ended."""
@@ -45,7 +46,8 @@ class Adoption:
 
     def best_donor(self, minimum: Position) -> Peer | None:
         """Return the follower with the most up-to-date log, if that log reaches `minimum`."""
-        now, peers = self._state.now, self._replicas.peers
+        now = self._state.now
+        peers = self._replicas.peers
         candidates = [
             peer
             for peer in peers
@@ -82,7 +84,8 @@ class Adoption:
 
     def handle_response(self, donor: Peer, message: Batches | FetchEnd, out: list[Effect]) -> None:
         """Handle part of the donor's response. The caller must call `persist` afterwards."""
-        last_head, now = self._buffer.last_received_head, self._state.now
+        last_head = self._buffer.last_received_head
+        now = self._state.now
         if isinstance(message, Batches):
             self._progress_at = now
             if message.epoch <= self._replicas.epoch and message.after == last_head:
@@ -99,7 +102,9 @@ class Adoption:
 
     def persist(self, out: list[Effect]) -> bool:
         """Persist the fetched batches. Return whether the fetch has ended and all are durable."""
-        donor, buffer, state = self.donor, self._buffer, self._state
+        donor = self.donor
+        buffer = self._buffer
+        state = self._state
         if donor is None:
             return False
         if not state.is_persisting:

@@ -142,7 +142,8 @@ class AcksRoute:
         self._waiting_count = 0
 
     def routes(self) -> list[Route]:
-        handler, without_id = AsgiHandler(self.acks), AsgiHandler(_refuse_missing_id)
+        handler = AsgiHandler(self.acks)
+        without_id = AsgiHandler(_refuse_missing_id)
         return [
             Route("GET", "/logs/{id}/acks", Right.APPEND, ACKS_OPERATION, handler),
             Route("HEAD", "/logs/{id}/acks", Right.APPEND, HEAD_ACKS_OPERATION, handler),
@@ -152,14 +153,17 @@ class AcksRoute:
 
     async def acks(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve `GET /logs/{id}/acks`. Raises: HttpError."""
-        node, headers = self._node, scope["headers"]
+        node = self._node
+        headers = scope["headers"]
         if node.role is not Role.MASTER and not self._forwarder.should_forward(headers):
             raise HttpError(_ask_the_master_problem(node.master_url))
         await discard_body(receive)
         entry_id = EntryId(_ID_PARAMETER.parse_or_raise(scope["path_params"]["id"]))
         params = PARAMETERS.parse(scope["query_string"])
-        concern, wait_s = WRITE_CONCERN_PARAMETER(params), _WAIT_PARAMETER(params) or 0.0
-        key, holder = _KEY_PARAMETER(params), self._access.author(dict(headers))
+        concern = WRITE_CONCERN_PARAMETER(params)
+        wait_s = _WAIT_PARAMETER(params) or 0.0
+        key = _KEY_PARAMETER(params)
+        holder = self._access.author(dict(headers))
         refuse_ingest_keys(holder, [key])
         clock = asyncio.get_running_loop().time
         started_at = clock()

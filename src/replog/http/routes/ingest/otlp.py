@@ -56,7 +56,10 @@ _SCOPE_ATTRIBUTES_FIELD_NUMBER: Final = 3
 
 _VALUE_FIELDS: Final = tuple(name for name in _FIELD_NUMBERS if name.endswith("Value"))
 _NON_FINITE_SPELLINGS: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
-_VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
+_VARINT = 0
+_FIXED64 = 1
+_BYTES = 2
+_FIXED32 = 5
 _WIRE_TYPES: Final = {"boolValue": _VARINT, "intValue": _VARINT, "doubleValue": _FIXED64}
 
 
@@ -92,7 +95,9 @@ class _ProtobufMessage:
         }
 
     def _fields(self) -> Iterator[tuple[int, memoryview]]:
-        data, offset, next_checkpoint = self._data, 0, _PROTOBUF_BYTES_PER_CHECKPOINT
+        data = self._data
+        offset = 0
+        next_checkpoint = _PROTOBUF_BYTES_PER_CHECKPOINT
         while offset < len(data):
             if offset >= next_checkpoint:
                 checkpoint()

@@ -183,7 +183,8 @@ class _IngestProgress:
             return _failure_response(response, name, result.detail, stored_count=self.count)
         elif result.log is not None:
             result = _AppendResponse(result.log.id, result.log.id)
-        self.first, self.last = self.first or result.first, result.last
+        self.first = self.first or result.first
+        self.last = result.last
         self.count += len(batch.messages)
         self.truncated += batch.truncated
         self.malformed += batch.malformed
@@ -356,7 +357,8 @@ class IngestRoute:
 
     async def _read_batches(self, receive: Receive, delivery: Delivery) -> deque[IngestBatch]:
         """Read and parse the body. A token that is over its limit stays out of the parsers."""
-        budget, size_max = self._appends.body_budget, self._limits.batch_body_bytes_max
+        budget = self._appends.body_budget
+        size_max = self._limits.batch_body_bytes_max
         body = await read_body(receive, delivery.fields, size_max, budget=budget, is_text=False)
         if delivery.encoding != "identity":
             size = len(body)
@@ -417,7 +419,8 @@ class IngestRoute:
         return problem_response(problem)
 
     def _append_request(self, batch: IngestBatch, progress: _IngestProgress) -> AppendRequest:
-        count, size = len(batch.messages), batch.size + ENTRY_LOG_OVERHEAD_BYTES
+        count = len(batch.messages)
+        size = batch.size + ENTRY_LOG_OVERHEAD_BYTES
         request = AppendRequest(
             tuple(batch.messages),
             concern=None,
@@ -472,7 +475,8 @@ def _parse_delivery(raw_path: bytes, query: bytes, headers: Headers) -> Delivery
     path = unquote(raw_path, errors="surrogateescape").rstrip("/")
     topic = _parse_topic(path)
     params = _PARAMETERS.parse(query)
-    fields, dedupe = dict(headers), DEDUPE_PARAMETER(params)
+    fields = dict(headers)
+    dedupe = DEDUPE_PARAMETER(params)
     names = HEADER_PARAMETER.parse_all(query) if HEADER_PARAMETER.name in params else ()
     delivery = Delivery(
         topic=topic,

@@ -119,7 +119,7 @@ class _Pruner:
     ) -> list[bytes]:
         """Return the members to keep, as text. With a comma each, they fit into `size_max`."""
         pairs = [(member.key + b":", member.value) for member in members]
-        return [*filter(None, self._share_space(pairs, size_max, depth))]
+        return list(filter(None, self._share_space(pairs, size_max, depth)))
 
     def _small_elements(self, array: bytes, size_max: int, depth: int) -> list[bytes]:
         """Like `small_members`, but each element that is kept stays at its index."""
@@ -150,7 +150,8 @@ class _Pruner:
             )
             for index, (prefix, value) in enumerate(with_checkpoints(pairs))
         )
-        kept, free_bytes = [b""] * len(pairs), size_max
+        kept = [b""] * len(pairs)
+        free_bytes = size_max
         for served, (size, _, index) in enumerate(order):
             checkpoint()
             prefix, value = pairs[index]

@@ -40,7 +40,8 @@ class SubscriberSlots:
         Raises:
             HttpError: overloaded. There is no slot, or it was taken away and the body cancelled.
         """
-        name, is_limited = holder.name, not holder.allows(Right.READ, None)
+        name = holder.name
+        is_limited = not holder.allows(Right.READ, None)
         if self.count >= self.limit:
             self._evict_for(name, is_limited=is_limited)
         slot = asyncio.timeout(None)
