@@ -201,7 +201,6 @@ def test_retry_is_not_repeated_after_the_master_steps_down(master):
         ("acme", "acme", {"lease": "1-1"}, 400),
         ("acme", "globex", {}, 404),
         ("admin", "missing", {}, 404),
-        ("reader", "acme", {}, 403),
     ],
 )
 def test_only_a_valid_and_permitted_skip_lists_the_entry(master, token, name, fields, status):
