@@ -24,7 +24,7 @@ from tests.support.certificates import Authority
 from tests.support.cluster import call
 from tests.support.quiet_server import QuietServer
 from tests.support.tools import needs
-from tests.support.waiting import wait_until
+from tests.support.waiting import scaled, wait_until
 
 pytestmark = needs("openssl")
 
@@ -33,6 +33,12 @@ NO_RESPONSE = 0
 
 
 class _Handler(BaseHTTPRequestHandler):
+    def setup(self):
+        super().setup()
+        self.server.connections.append(self.client_address)
+        if self.server.keeps_connections:
+            self.protocol_version = "HTTP/1.1"
+
     def _answer(self):
         node = self.server
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
@@ -41,7 +47,9 @@ class _Handler(BaseHTTPRequestHandler):
         else:
             node.requests.append((self.command, self.path, body))
             status = node.status
+        node.is_running.wait()
         if status == NO_RESPONSE:
+            self.close_connection = True
             return
         self.send_response(status)
         self.send_header("Content-Length", "0")
@@ -63,6 +71,8 @@ class ScriptedNode(QuietServer):
         self.tls = None
         self.status = 200
         self.requests = []
+        self.keeps_connections = False
+        self.connections = []
         self.is_running = threading.Event()
         self.is_running.set()
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
@@ -196,6 +206,35 @@ def test_nginx_skips_a_node_that_hangs_in_the_tls_handshake(start_proxy, nodes, 
     nodes[0].is_running.clear()  # nginx begins with the first server.
     assert post("/logs") == 200
     assert [len(node.requests) for node in nodes] == [0, 1, 0]
+
+
+def open_a_connection_to_each_node(post, nodes):
+    for node in nodes:
+        node.keeps_connections = True
+    assert [post("/logs") for _ in range(9)] == [200] * 9
+    assert [len(node.connections) for node in nodes] == [1, 1, 1]
+    for node in nodes:
+        node.requests.clear()
+
+
+@needs("nginx")
+def test_nginx_reuses_connections_and_repeats_no_append_when_one_breaks(start_proxy, nodes):
+    post = start_proxy("nginx")
+    open_a_connection_to_each_node(post, nodes)
+    nodes[0].status = NO_RESPONSE
+    assert post("/logs") == 502
+    assert len(requests_at(nodes)) == 1
+
+
+@pytest.mark.slow
+@needs("nginx")
+def test_nginx_times_out_once_for_each_open_connection_to_a_hung_node(start_proxy, nodes, tmp_path):
+    nodes_ca = serve_tls(nodes, tmp_path / "nodes", "DNS:localhost")
+    post = start_proxy("nginx", NGINX.replace("310s", f"{scaled(2):.0f}s"), nodes_ca)
+    open_a_connection_to_each_node(post, nodes)
+    nodes[0].is_running.clear()
+    assert [post("/logs") for _ in range(5)] == [504, 200, 200, 200, 200]
+    assert len(requests_at(nodes)) == 5
 
 
 @needs("haproxy", "nginx")
