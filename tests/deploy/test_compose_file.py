@@ -49,3 +49,8 @@ def test_services_pass_their_health_check_and_survive_the_loss_of_the_master(tmp
             cluster.kill(master)
             assert subprocess.call(check, env=environment) == 1
             assert client.append("after").id == 2
+
+
+def test_webhook_of_the_single_node_holds_back_only_the_topic_of_a_refused_entry():
+    services = yaml.safe_load((ROOT / "compose.single.yaml").read_text())["services"]
+    assert "--order-per-topic" in services["crm"]["command"]
