@@ -11,5 +11,6 @@ readiness     waits until nodes have caught up and vote
 wait_reporter  prints at intervals what a command is waiting for
 wait_notices  explains which nodes a waiting append still needs
 origins       fetches the logs that a restored log came from
+token_requests  the requests that list, create and revoke tokens
 curl          the token and CA options of suggested curl commands
 """
