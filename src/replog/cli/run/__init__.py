@@ -7,4 +7,5 @@ cluster_plan      the ports, directories and options of a local cluster's nodes
 data_directories  inspects and deletes what an earlier local cluster left
 supervisor        starts and watches the processes of a local cluster
 process           signal handling, and output that never blocks
+supervised        the check and the status of a command that `replog service` installs
 """
