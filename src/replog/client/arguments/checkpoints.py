@@ -33,7 +33,8 @@ def parse_offset(value: object, log_id_prefix: str) -> int:
                 f"the checkpoint {value} belongs to another log. After `replog restore`, new "
                 "entries reuse the ids of lost ones. If the restore recovered entry "
                 f"{int(match[1])}, store {format_checkpoint(int(match[1]), log_id_prefix)}. "
-                "Otherwise, also lower the number to the last id that it recovered"
+                "Otherwise, also lower the number to the last id that it recovered. If this is a "
+                "new log, as in a test, store ''"
             )
         return int(match[1])
     if isinstance(value, bool) or not isinstance(value, SupportsIndex):
