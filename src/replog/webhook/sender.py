@@ -24,16 +24,27 @@ import msgspec
 import replog
 from replog.client.consumer.options import RetryAfterError
 from replog.client.results import LOG_ID_PREFIX_DIGITS
+from replog.webhook.excerpts import find_secrets, make_excerpt
 from replog.webhook.single_write import SingleWriteBackend
 
 SECRET_VARIABLE: Final = "REPLOG_WEBHOOK_SECRET"  # noqa: S105 - the name of a variable
 TIMEOUT_S: Final = 15.0
 IDLE_CONNECTION_TIMEOUT_S: Final = 5.0
 RETRY_AFTER_S_MAX: Final = 300.0
+REFUSAL_TIMEOUT_S: Final = 0.5
+"""How long the body of a refusal may take after its headers."""
+REFUSAL_BYTES_MAX: Final = 16 * 1024
+"""This exceeds the excerpt, so that an ordinary error page leaves the connection reusable."""
+
+_COMPRESSIONS: Final = frozenset({"br", "deflate", "gzip", "zstd"})
 
 
 class DeliveryError(RetryAfterError):
-    """The receiver did not respond with a 2xx in time. The error message omits the URL."""
+    """The receiver did not respond with a 2xx in time. The error message omits the URL.
+
+    The replicated log stores the message. The start of the response may have personal data, so it
+    is a note (`add_note`), which is only printed.
+    """
 
 
 def parse_secrets(text: str | None) -> list[bytes]:
@@ -134,6 +145,15 @@ def parse_retry_after_s(value: str, now: datetime) -> float:
     return min(max(seconds, 0.0), RETRY_AFTER_S_MAX)
 
 
+async def _read_refusal(response: httpcore2.Response, into: bytearray) -> None:
+    """Read the start of the body. `into` keeps what has arrived before a timeout or an error."""
+    async with asyncio.timeout(REFUSAL_TIMEOUT_S):
+        async for chunk in response.aiter_stream():
+            into.extend(chunk)
+            if len(into) > REFUSAL_BYTES_MAX:
+                return
+
+
 class LogOrigins(msgspec.Struct, frozen=True):
     """The response to `GET /origins`.
 
@@ -184,6 +204,7 @@ class WebhookSender:
             credentials = b64encode(f"{parts.username}:{parts.password}".encode()).decode()
             self._fixed_headers["authorization"] = f"Basic {credentials}"
         self._keys = keys
+        self._secrets = find_secrets(parts, self._fixed_headers)
         # The pool ignores proxy variables and redirects, so no other host gets the headers.
         self._http = httpcore2.AsyncConnectionPool(
             ssl_context=_create_tls_context() if parts.scheme == "https" else None,
@@ -201,16 +222,7 @@ class WebhookSender:
         payload = {"id": entry.id, "topic": entry.topic, "message": entry.message}
         body = json.dumps(payload, ensure_ascii=False, separators=(",", ":")).encode()
         post = self._post(body, self._headers(origins.webhook_id(entry.id), body))
-        response = asyncio.run_coroutine_threadsafe(post, self._loop).result()
-        if response is None:
-            raise DeliveryError(f"the receiver did not respond in {TIMEOUT_S:g} s")
-        if not httpx2.codes.is_success(response.status):
-            retry_after = httpx2.Headers(response.headers).get("retry-after", "")
-            raise DeliveryError(
-                f"the receiver responded with status {response.status}",
-                parse_retry_after_s(retry_after, datetime.now(UTC)),
-                is_rate_limit=response.status == httpx2.codes.TOO_MANY_REQUESTS,
-            )
+        asyncio.run_coroutine_threadsafe(post, self._loop).result()
 
     def close(self) -> None:
         asyncio.run_coroutine_threadsafe(self._http.aclose(), self._loop).result()
@@ -218,22 +230,41 @@ class WebhookSender:
         self._thread.join()
         self._loop.close()
 
-    async def _post(self, body: bytes, headers: dict[str, str]) -> httpcore2.Response | None:
-        """Return the response without its body, or None if it did not arrive in time."""
-        request = self._http.stream("POST", self._url, content=body, headers=[*headers.items()])
+    async def _post(self, body: bytes, headers: dict[str, str]) -> None:
+        request = self._http.stream("POST", self._url, content=body, headers=list(headers.items()))
         response = None
+        refusal = bytearray()
         try:
             async with asyncio.timeout(TIMEOUT_S), request as response:
-                # Success depends only on the status. The body is read so that the connection can be
-                # reused.
-                async for _ in response.aiter_stream():
-                    pass
+                if httpx2.codes.is_success(response.status):
+                    # Success depends only on the status. The body is read so that the connection
+                    # can be reused.
+                    async for _ in response.aiter_stream():
+                        pass
+                else:
+                    await _read_refusal(response, into=refusal)
         except TimeoutError:
             pass
         except (httpcore2.NetworkError, httpcore2.ProtocolError, OSError) as error:
             if response is None:
                 raise DeliveryError(_describe_failure(error)) from error
-        return response
+        if response is None:
+            raise DeliveryError(f"the receiver did not respond in {TIMEOUT_S:g} s")
+        if not httpx2.codes.is_success(response.status):
+            raise self._describe_refusal(response, bytes(refusal))
+
+    def _describe_refusal(self, response: httpcore2.Response, body: bytes) -> DeliveryError:
+        headers = httpx2.Headers(response.headers)
+        error = DeliveryError(
+            f"the receiver responded with status {response.status}",
+            parse_retry_after_s(headers.get("retry-after", ""), datetime.now(UTC)),
+            is_rate_limit=response.status == httpx2.codes.TOO_MANY_REQUESTS,
+        )
+        if headers.get("content-encoding", "").lower() in _COMPRESSIONS:
+            error.add_note("its response is compressed, and is not shown")
+        elif excerpt := make_excerpt(body, self._secrets):
+            error.add_note(f"its response: {excerpt}")
+        return error
 
     def _headers(self, webhook_id: str, body: bytes) -> dict[str, str]:
         timestamp = str(int(time.time()))
