@@ -43,7 +43,8 @@ class RelayMonitor:
         self.last_poll_time = 0.0
         self._clock = clock
         self._outage: str | None = None
-        self._poll_started_at = clock()
+        self._poll_starts_at = clock()
+        """When the running poll began, or during a pause, when the next one is due."""
         self._sightings: tuple[_Sighting, ...] = ()
         """In increasing order of id and time. The first one covers the oldest row."""
 
@@ -60,7 +61,10 @@ class RelayMonitor:
         return self._clock() - sightings[0].seen_at if sightings else 0.0
 
     def record_poll_start(self) -> None:
-        self._poll_started_at = self._clock()
+        self._poll_starts_at = self._clock()
+
+    def record_pause(self, seconds: float) -> None:
+        self._poll_starts_at = self._clock() + seconds
 
     def record_success(self) -> None:
         self.last_poll_time = time.time()
@@ -97,7 +101,7 @@ class RelayMonitor:
 
         def watch() -> None:
             while not is_done.wait(STALL_S / 10):
-                if self._clock() - self._poll_started_at > STALL_S:
+                if self._clock() - self._poll_starts_at > STALL_S:
                     self.record_outage(
                         f"the database or the log has not responded for {STALL_S:.0f} s; still "
                         "waiting"
