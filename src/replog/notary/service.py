@@ -49,21 +49,29 @@ class NotaryService:
         self.metrics = CollectorRegistry()
         ProcessCollector(registry=self.metrics)
         gauges: list[tuple[str, str, Callable[[], float]]] = [
-            ("signed_id", "The id of the last signed entry.", lambda: store.newest.size),
             (
-                "committed_id",
+                "replog_notary_signed_id",
+                "The id of the last signed entry.",
+                lambda: store.newest.size,
+            ),
+            (
+                "replog_notary_committed_id",
                 "The highest committed id that the cluster has reported.",
                 lambda: notary.committed_id,
             ),
-            ("up", "1 while the notary can follow the log, otherwise 0.", lambda: self._is_up),
             (
-                "forked",
+                "replog_notary_up",
+                "1 while the notary can follow the log, otherwise 0.",
+                lambda: self._is_up,
+            ),
+            (
+                "replog_notary_forked",
                 "1 if the log differs from what the notary signed, otherwise 0.",
                 lambda: self._is_forked,
             ),
         ]
         for name, text, read in gauges:
-            Gauge(f"replog_notary_{name}", text, registry=self.metrics).set_function(read)
+            Gauge(name, text, registry=self.metrics).set_function(read)
         self._witness_failures = Counter(
             "replog_notary_witness_failures_total",
             "Attempts to get a cosignature that failed.",
