@@ -24,7 +24,7 @@ class PostgresServer:
     With `socket_directory`, it also listens on a Unix socket, which a container can mount.
     """
 
-    def __init__(self, socket_directory=""):
+    def __init__(self, socket_directory="", *, fsync=False):
         found = shutil.which("initdb") or max(
             Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None
         )
@@ -33,6 +33,7 @@ class PostgresServer:
             pytest.skip("needs PostgreSQL (apt-get install postgresql)")
         self._programs = Path(found).resolve().parent
         self._socket_directory = socket_directory
+        self._fsync = fsync
         [self._port] = free_ports(1)
         self.url = f"postgresql://app:{PASSWORD}@127.0.0.1:{self._port}/postgres"
 
@@ -82,7 +83,8 @@ class PostgresServer:
         subprocess.run([self._programs / program, *arguments], check=True, **self._options)
 
     def _start(self):
-        command = [self._programs / "postgres", "-D", "data", "-h", "127.0.0.1", "-F"]
+        command = [self._programs / "postgres", "-D", "data", "-h", "127.0.0.1"]
+        command += ["-c", f"fsync={self._fsync}"]
         command += ["-p", str(self._port), "-k", self._socket_directory]
         self.process = subprocess.Popen(command, stderr=subprocess.DEVNULL, **self._options)
 
