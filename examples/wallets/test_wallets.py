@@ -89,7 +89,8 @@ async def test_snapshot_changes_no_result(http, log, wallet, monkeypatch):
     monkeypatch.setattr(wallets, "EVENTS_PER_SNAPSHOT", 2)
     for number in (1, 2, 3, 1):
         await submit(http, wallet, number, type="withdrawal", cents=30)
-    assert [one.json()["cents"] for one in log.read(topic=f"snapshot/wallet/{wallet}")] == [100, 40]
+    snapshots = log.read(topic=f"snapshot/wallet/{wallet}")
+    assert [snapshot.json()["cents"] for snapshot in snapshots] == [100, 40]
     assert (await submit(http, wallet, 4, type="withdrawal", cents=11)).status_code == 409
     emptied = await submit(http, wallet, 5, type="withdrawal", cents=10)
     assert await balance_after(http, wallet, emptied) == 0

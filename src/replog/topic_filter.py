@@ -52,7 +52,7 @@ class TopicFilter:
         assert patterns, "a filter without a pattern would match nothing"
         kept: list[TopicPattern] = []
         # In this order, a prefix comes directly before everything that it covers.
-        for pattern in sorted(patterns, key=lambda one: (one.text, not one.is_prefix)):
+        for pattern in sorted(patterns, key=lambda pattern: (pattern.text, not pattern.is_prefix)):
             if not kept or not kept[-1].matches(pattern.text):
                 kept.append(pattern)
         return cls(tuple(kept))

@@ -75,11 +75,11 @@ class ErasurePlan:
         # Safety: the batch's salt must go. With it and the leaf hash, 10,000 guesses recover a PIN.
         # The salts that were derived from it reveal nothing about each other.
         origin = parse_origin(payload[batch.entries_stop : batch.stop])
-        salts = [
-            ERASED_SALT if entry_id in erased else salt
-            for entry_id in map(EntryId, range(batch.first_id, batch.last_id + 1))
-            if (salt := entry_salt(origin, batch.erasure, entry_id))
-        ]
+        salts = []
+        for entry_id in map(EntryId, range(batch.first_id, batch.last_id + 1)):
+            salt = entry_salt(origin, batch.erasure, entry_id)
+            if salt:
+                salts.append(ERASED_SALT if entry_id in erased else salt)
         # Keys may be personal data, and the entries of one request share theirs.
         erasure = Erasure(erased, "".join(salts))
         return messages, structs.replace(fields, keys=NO_KEYS, salt=b"", erasure=erasure)

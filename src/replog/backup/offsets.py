@@ -54,18 +54,16 @@ class OffsetSnapshot(msgspec.Struct, frozen=True):
 
     def consumers(self, last_id: EntryId) -> Consumers:
         """Return the consumers of a log that ends at `last_id`."""
-        fields = {
-            offset.consumer: {
+        fields = {}
+        for offset in self.offsets:
+            failed = {
+                entry_id: error for entry_id, error in offset.failed.items() if entry_id <= last_id
+            }
+            fields[offset.consumer] = {
                 "handled_id": min(offset.handled_id, last_id),
-                "failed": {
-                    entry_id: error
-                    for entry_id, error in offset.failed.items()
-                    if entry_id <= last_id
-                },
+                "failed": failed,
                 "owner": offset.owner or "",
             }
-            for offset in self.offsets
-        }
         return msgspec.convert(fields, dict[str, ConsumerState])
 
 

@@ -182,7 +182,9 @@ class RangeReader:
         last = max(first, index_of(min(period.stop or NUMBER_MAX, bounds.ids.stop) - 1))
         if first and files[first].first_id > bounds.ids.start:
             # The previous segment may end in the millisecond in which this one begins.
-            first -= entry_time(self._disk, files[first], files[first].first_id) >= self._since
+            begins_at = entry_time(self._disk, files[first], files[first].first_id)
+            if begins_at >= self._since:
+                first -= 1
         return range(first, last + 1)
 
     def _load(self, indexes: range) -> Iterator[LoadedRun]:
@@ -228,7 +230,9 @@ class RangeReader:
                 scan = scan_file(opened, file, GENESIS_BOUNDARY, log_id=None)
             later = [run for run in scan.runs if run.start.offset >= max(1, fault.offset)]
             runs += [verify_from(run.start, run.stop.offset) for run in later]
-            self._faults |= {(file.name, one.offset): one.reason for one in (fault, *scan.faults)}
+            self._faults |= {
+                (file.name, found.offset): found.reason for found in (fault, *scan.faults)
+            }
             end = runs[-1].verified.stop
             if file.stop_id is None and not was_complete_batch(data[end.offset :], after=end.head):
                 self._faults.pop((file.name, end.offset), None)  # A torn write is no damage.
@@ -267,7 +271,9 @@ class RangeReader:
 
     def _check_between(self, earlier: LoadedRun | None, later: LoadedRun | None) -> None:
         """Fail if the bounds reach a gap between two runs. None is the backup's start or end."""
-        if (earlier and self._covers_end(earlier)) or (later and self._covers_start(later)):
+        if earlier and self._covers_end(earlier):
+            return
+        if later and self._covers_start(later):
             return
         if later is None:
             self._check_end(earlier)

@@ -137,7 +137,8 @@ class LogRepair:
             self._untried_links = list(links)
             self._storage_error = ""
         self.fetch_link = self._untried_links.pop(0)
-        self._target_range, self._is_restoring_log_start = target, not self.damage
+        self._target_range = target
+        self._is_restoring_log_start = not self.damage
         self._fetch_cursor = None if self._is_restoring_log_start else target.before
         self.is_fetch_unbounded = False
         self.fetched_batches.clear()

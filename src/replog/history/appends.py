@@ -133,19 +133,19 @@ class AppendIndex:
     @cached_property
     def acknowledgements(self) -> list[AppendAcknowledgement]:
         """The acknowledgements of all appends that are in the log, earliest first."""
-        acknowledgements = [
-            AppendAcknowledgement(
-                append.returned,
-                append.invoked,
-                logical.log_position + len(logical.messages) - 1,
-                max(append.w if append.outcome == "ok" else 1, self._commit_copies),
-                append,
-            )
-            for logical in self.logical_appends
-            if logical.log_position and logical.acknowledged_at != inf
-            for append in ((logical.first_attempt,) if not logical.retries else logical.attempts)
-            if append.returned is not None and append.outcome in {"ok", "pending"}
-            # `check_appends` reports responses with a wrong id.
-            if append.first_id == logical.log_position
-        ]
+        acknowledgements = []
+        for logical in self.logical_appends:
+            if not logical.log_position or logical.acknowledged_at == inf:
+                continue
+            last_id = logical.log_position + len(logical.messages) - 1
+            attempts = logical.attempts if logical.retries else (logical.first_attempt,)
+            for append in attempts:
+                if append.returned is None or append.outcome not in {"ok", "pending"}:
+                    continue
+                if append.first_id != logical.log_position:
+                    continue  # `check_appends` reports responses with a wrong id.
+                copies = max(append.w if append.outcome == "ok" else 1, self._commit_copies)
+                acknowledgements.append(
+                    AppendAcknowledgement(append.returned, append.invoked, last_id, copies, append)
+                )
         return sorted(acknowledgements, key=attrgetter("returned"))

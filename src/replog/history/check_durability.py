@@ -179,9 +179,8 @@ def _check_under_replicated(
             if last is not None and last >= acknowledgement.last_id
         ]
         master = None if history.master is None else last_id_by_node.get(history.master)
-        if len(holders) + unchecked_count >= node_count and (
-            master is None or master >= acknowledgement.last_id
-        ):
+        is_missing_on_master = master is not None and master < acknowledgement.last_id
+        if len(holders) + unchecked_count >= node_count and not is_missing_on_master:
             continue
         append = acknowledgement.append
         text = (
@@ -189,11 +188,9 @@ def _check_under_replicated(
             "was acknowledged with "
             f'"{append.outcome}" at w={append.w}, but in snapshot {snapshot!r} it is on '
             f"{len(holders)} of {len(history.nodes)} disks"
-            + (f" ({unchecked_count} could not be checked)" if unchecked_count else "")
-            + (
-                ""
-                if master is None or master >= acknowledgement.last_id
-                else ", and not on the master's"
-            )
         )
+        if unchecked_count:
+            text += f" ({unchecked_count} could not be checked)"
+        if is_missing_on_master:
+            text += ", and not on the master's"
         yield HistoryFinding(FindingKind.TOO_FEW_DISKS, history.line_number(append), text)

@@ -39,12 +39,8 @@ class Observations:
         for observation in hashed:
             self._require_known_messages(observation)
         by_message = appends.by_message
-        send_times = (
-            logical.invoked_at
-            if message is not None and (logical := by_message.get(message))
-            else -inf
-            for message in log.messages
-        )
+        senders = (None if message is None else by_message.get(message) for message in log.messages)
+        send_times = (logical.invoked_at if logical else -inf for logical in senders)
         self._latest_send_times = [-inf, *accumulate(send_times, max)]
 
     def _require_known_messages(self, observation: DiskRecord | ReadRecord) -> None:
@@ -228,8 +224,9 @@ def check_freshness(
                 f"entries up to id {floor.visible_id}"
             )
             yield HistoryFinding(FindingKind.WENT_BACKWARDS, history.line_number(read), text)
-        elif floor.acknowledged_id > last and (
-            (read.has_master or read.node == history.master)
+        elif (
+            floor.acknowledged_id > last
+            and (read.has_master or read.node == history.master)
             and floor.acknowledged_since == disk_losses.last_loss_at(read.node, read.returned)
         ):
             text = f"{read.node} returned entries up to id {last}, but "

@@ -45,7 +45,8 @@ class DataLosses:
                     since = fault.at
                     is_corrupt[node] = False
                 elif fault.what == "wiped":
-                    since, is_corrupt[node] = fault.at, False  # a new disk has no corruption
+                    since = fault.at
+                    is_corrupt[node] = False  # a new disk has no corruption
                     self._wiped[node] = fault.at
                 elif (
                     fault.what == "lost-power" and node in power_sensitive and not is_corrupt[node]

@@ -119,10 +119,9 @@ def reconstruct_log(history: History, losses: DataLosses) -> ReferenceLog:
     disks = [disk for disk in history.disks if disk.at > master_wiped_at]
     disks = [disk for disk in disks if not losses.is_corrupt(disk.node, disk.at)]
     reads = [read for read in history.reads if read.invoked > master_wiped_at]
-    observations: list[tuple[float, DiskRecord | ReadRecord]] = [
-        *((disk.at, disk) for disk in disks if disk.node == master),
-        *((read.returned or 0.0, read) for read in reads if read.node == master),
-    ]
+    master_disks = [(disk.at, disk) for disk in disks if disk.node == master]
+    master_reads = [(read.returned or 0.0, read) for read in reads if read.node == master]
+    observations: list[tuple[float, DiskRecord | ReadRecord]] = [*master_disks, *master_reads]
     others = [(read.returned or 0.0, read) for read in reads if read.node != master]
     log_messages: list[str | None] = []
     for group in (observations, others):

@@ -161,7 +161,8 @@ class RefusedAppends:
 
     def _expire(self) -> None:
         since = self._clock() - REPORT_FOR_S
-        for group in [group for group, one in self._groups.items() if one.last_at <= since]:
+        expired = [group for group, refusals in self._groups.items() if refusals.last_at <= since]
+        for group in expired:
             del self._groups[group]
 
     def _evict(self) -> None:
@@ -208,12 +209,12 @@ def _remedy_for(status: int) -> str:
 def _describe_source(group: RefusalGroup, address: str | None = None) -> str:
     """Quote the topic as JSON, so that a client's text cannot pass for a part of the record."""
     topic = json.dumps(group.topic, ensure_ascii=False)
-    parts = (
-        f"topic {topic}" if group.topic else "no known topic",
-        group.by and f"by {group.by}",
-        address and f"from {address}",
-    )
-    return ", ".join(filter(None, parts))
+    parts = [f"topic {topic}" if group.topic else "no known topic"]
+    if group.by:
+        parts.append(f"by {group.by}")
+    if address:
+        parts.append(f"from {address}")
+    return ", ".join(parts)
 
 
 def _presentable(text: str) -> str:

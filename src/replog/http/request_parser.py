@@ -167,6 +167,10 @@ def parse_head(data: bytes) -> RequestHead:
         raise _bad_request_error("The URL is invalid.") from error
     options = _connection_options(headers) if b"connection" in fields else ()
     is_http_1_1 = version == "1.1"
+    body_size = None if is_chunked else int(fields.get(b"content-length", b"0"))
+    closes_connection = not is_http_1_1 or b"close" in options
+    awaits_continue = is_http_1_1 and fields.get(b"expect", b"").lower() == b"100-continue"
+    offers_upgrade = is_http_1_1 and b"upgrade" in options and b"upgrade" in fields
     return RequestHead(
         method=method.decode("ascii"),
         raw_path=raw_path,
@@ -176,10 +180,10 @@ def parse_head(data: bytes) -> RequestHead:
         headers=headers,
         fields=fields,
         size=len(data),
-        body_size=None if is_chunked else int(fields.get(b"content-length", b"0")),
-        closes_connection=not is_http_1_1 or b"close" in options,
-        awaits_continue=is_http_1_1 and fields.get(b"expect", b"").lower() == b"100-continue",
-        offers_upgrade=is_http_1_1 and b"upgrade" in options and b"upgrade" in fields,
+        body_size=body_size,
+        closes_connection=closes_connection,
+        awaits_continue=awaits_continue,
+        offers_upgrade=offers_upgrade,
     )
 
 

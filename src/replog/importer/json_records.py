@@ -106,7 +106,8 @@ class _JsonScanner:
             if (message := compact_json(text[self._offset : end])) is None:
                 return
             yield SourceRecord(self.line, message)
-            self._offset, self.line = end, self.line + 1
+            self._offset = end
+            self.line = self.line + 1
 
     def value(self) -> SourceRecord:
         self.peek()

@@ -215,13 +215,13 @@ class ClusterControl:
             self._record("rejected", url, id=request_id, text="rejected", other="no")
         else:  # the entry may still be committed
             self._record("rejected", url, id=request_id, text="outcome unknown", other="?")
+
+        def has_outcome() -> bool:
+            requests = self.recording.requests
+            return any(item.id == request_id and item.state != "waiting" for item in requests)
+
         # Wait for the outcome's frame, so that the next action is not animated with this one.
-        await self.wait_until(
-            lambda: any(
-                item.id == request_id and item.state != "waiting"
-                for item in self.recording.requests
-            )
-        )
+        await self.wait_until(has_outcome)
         return entry_id
 
     async def append_and_drop_response(
@@ -277,9 +277,11 @@ class ClusterControl:
             if node.is_up:
                 row = msgspec.convert(response, _ClusterStatus).nodes[0]
                 self.recording.urls_by_id[row.node_id or ""] = url
-                node.role, node.committed = row.role or "", row.committed_id or 0
+                node.role = row.role or ""
+                node.committed = row.committed_id or 0
                 node.log = {item.id: item.message for item in row.entries or ()}
-                node.received, node.delay_s = {}, round(row.delay_s or 0)
+                node.received = {}
+                node.delay_s = round(row.delay_s or 0)
                 node.epoch = row.epoch or 0
                 node.epochs = {}
                 node.acked_id = max(node.log, default=0)

@@ -262,7 +262,9 @@ class RecordedNode:
             epoch = self.epochs.get(entry_id) or committed_epoch
             # An entry of an older epoch has only its id in common with the acknowledged one.
             message = messages_by_id.get(entry_id, text) if epoch >= committed_epoch else text
-            state = (entry_id in self.log) + (entry_id <= self.committed)
+            state = 1 if entry_id in self.log else 0
+            if entry_id <= self.committed:
+                state += 1
             log.append(DisplayedEntry(entry_id, message, state, epoch))
         return DisplayedNode(
             self.name,
@@ -407,13 +409,12 @@ class Recording:
         return self.frames[self.frames.index(self.first_frame(condition)) - 1].picture
 
     def picture(self) -> DisplayedCluster:
-        return DisplayedCluster(
-            tuple(node.picture(self.messages_by_id, self.epochs) for node in self.nodes.values()),
-            tuple(sorted(self.nodes[url].name for url in self.isolated)),
-            tuple(
-                msgspec.structs.replace(item) for item in self.requests[-DISPLAYED_REQUESTS_MAX:]
-            ),
-        )
+        nodes = [node.picture(self.messages_by_id, self.epochs) for node in self.nodes.values()]
+        isolated = sorted(self.nodes[url].name for url in self.isolated)
+        requests = [
+            msgspec.structs.replace(item) for item in self.requests[-DISPLAYED_REQUESTS_MAX:]
+        ]
+        return DisplayedCluster(tuple(nodes), tuple(isolated), tuple(requests))
 
     def _apply(self, observation: Observation) -> Iterator[AnimatedMessage]:
         """Update the state, and yield the messages to animate."""

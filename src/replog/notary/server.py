@@ -54,15 +54,15 @@ class _NotaryApp:
         is_allowed = scope["method"] in {"GET", "HEAD"}
         status, body = self._get(name) if is_allowed else (HTTPStatus.METHOD_NOT_ALLOWED, b"")
         is_tile = status is HTTPStatus.OK and name.startswith("tile/")
+        content_type = b"application/octet-stream" if is_tile else b"text/plain; charset=utf-8"
+        cache_control = b"public, max-age=31536000, immutable" if is_tile else b"no-store"
         headers = [
-            (
-                b"content-type",
-                b"application/octet-stream" if is_tile else b"text/plain; charset=utf-8",
-            ),
+            (b"content-type", content_type),
             (b"content-length", b"%d" % len(body)),
-            (b"cache-control", b"public, max-age=31536000, immutable" if is_tile else b"no-store"),
-            *([] if is_allowed else [(b"allow", b"GET, HEAD")]),
+            (b"cache-control", cache_control),
         ]
+        if not is_allowed:
+            headers.append((b"allow", b"GET, HEAD"))
         await send_response(send, status, headers, body)
 
     def _get(self, name: str) -> tuple[HTTPStatus, bytes]:

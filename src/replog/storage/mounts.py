@@ -29,8 +29,10 @@ def require_mounted(directory: str) -> None:
             there or in between. An automount and the bind mount of a sandbox count as mounted.
     """
     try:
-        given, real = Path(directory).absolute(), Path(os.path.realpath(directory))
-        listed, mounted = _read_mount_table(FSTAB), _read_mount_table(CURRENT_MOUNTS)
+        given = Path(directory).absolute()
+        real = Path(os.path.realpath(directory))
+        listed = _read_mount_table(FSTAB)
+        mounted = _read_mount_table(CURRENT_MOUNTS)
     except OSError:
         return
     if _describes_another_system(listed, mounted):

@@ -122,7 +122,11 @@ def copy_to_quarantine(
             0, FileRange(plan.shortened_file.name, plan.end.offset, plan.shortened_file.size)
         )
     if label is None:
-        tails = [one for one in plan.known_damage if one.last_id is None and one.is_read_error]
+        tails = [
+            damage
+            for damage in plan.known_damage
+            if damage.last_id is None and damage.is_read_error
+        ]
         parts = [part for part in parts if any(part.name >= tail.segment for tail in tails)]
     disk = segment_set.disk
     copies = disk.copy_to_quarantine(parts, reason=label or NOT_IN_MASTER_LABEL)
@@ -144,8 +148,10 @@ def copy_to_quarantine(
 def _file_to_replace(plan: TruncationPlan, copies: Sequence[QuarantinedBytes]) -> str | None:
     """Return the name of the file to shorten, if the quarantine shares that file."""
     file = plan.shortened_file
-    is_linked = file and any(copy.is_linked and copy.segment == file.name for copy in copies)
-    return file.name if file and is_linked else None
+    if file is None:
+        return None
+    is_linked = any(copy.is_linked and copy.segment == file.name for copy in copies)
+    return file.name if is_linked else None
 
 
 def quarantine_first_segment(segment_set: SegmentSet) -> tuple[QuarantinedBytes, ...]:

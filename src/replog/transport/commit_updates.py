@@ -49,7 +49,8 @@ class CommitUpdateBuffer:
 
     def add(self, update: CommitUpdate, *, can_wait_for_batch: bool) -> None:
         """Schedule `update`. It replaces an unsent update, and keeps that update's deadline."""
-        self._update, self._updated_at = update, self._clock()
+        self._update = update
+        self._updated_at = self._clock()
         if self._scheduled_flush is not None:
             return
         loop = asyncio.get_running_loop()

@@ -167,7 +167,9 @@ class LeaderReads:
 
     def take_deferred_reads(self) -> list[ReadRequested]:
         """Remove the deferred reads, and return them with what remains of their timeouts."""
-        reads, self._deferred_reads, now = self._deferred_reads, {}, self._state.now
+        reads = self._deferred_reads
+        self._deferred_reads = {}
+        now = self._state.now
         return [
             read
             if deadline is None

@@ -76,7 +76,8 @@ class _Job:
         self._loop_has_run = threading.Event()
 
     def run(self, parse: Callable[[], T]) -> T:
-        _current.job, self.turn_ends_at = self, monotonic() + TURN_S
+        _current.job = self
+        self.turn_ends_at = monotonic() + TURN_S
         return parse()
 
     def pause(self) -> None:

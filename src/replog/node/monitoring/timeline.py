@@ -211,7 +211,8 @@ class Timeline:
         if self._last_id is None:
             self._last_id = health.last_id
         if health.epoch > self._epoch:
-            self.epoch_changes += self._epoch != NO_EPOCH
+            if self._epoch != NO_EPOCH:
+                self.epoch_changes += 1
             self._epoch = health.epoch
         self._track_state(self._url, "damage", "repaired", is_active=bool(health.damage))
         self._track_state(self._url, "disk-full", None, is_active=health.status == "disk-full")
@@ -302,7 +303,8 @@ class Timeline:
         syncs = self._current_fsyncs
         replications = self._current_replications
         # The disk thread may still add an fsync to the old histogram; that sample is lost.
-        self._current_appends, self._current_fsyncs = LatencyHistogram(), LatencyHistogram()
+        self._current_appends = LatencyHistogram()
+        self._current_fsyncs = LatencyHistogram()
         self._current_replications = defaultdict(LatencyHistogram)
         previous_id = self._last_id
         self._last_id = last_id

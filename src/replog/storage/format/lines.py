@@ -201,7 +201,7 @@ def entry_lines(first_id: int, messages: Sequence[bytes]) -> bytes:
     """Return the `entry_line` of each message, numbered from `first_id`."""
     if len(messages) < _TEMPLATE_ENTRIES_MIN:
         return b"".join(
-            [b'{"id":%d,"message":%b}\n' % one for one in enumerate(messages, first_id)]
+            [b'{"id":%d,"message":%b}\n' % entry for entry in enumerate(messages, first_id)]
         )
     # msgspec formats the ids, so that no Python code runs per entry.
     ids = _encode_json(list(range(first_id, first_id + len(messages))))[1:-1]
@@ -286,12 +286,14 @@ def parse_header(line: bytes) -> Header:
     required_fields = optional_fields.get("must")
     has_erasures = isinstance(required_fields, dict) and required_fields.get("erased") is True
     unknown_fields, members = parse_required_fields(optional_fields, rest)
+    if has_erasures:
+        unknown_fields = tuple(name for name in unknown_fields if name != "erased")
     return Header(
         int(version),
         LogId(log_id.decode()),
         EntryId(int(first)),
         prev,
-        tuple(name for name in unknown_fields if not (has_erasures and name == "erased")),
+        unknown_fields,
         members,
         topics_from=EntryId(cast(int, topics_from)) if is_valid_topics_from else NO_ENTRY,
         has_erasures=has_erasures,

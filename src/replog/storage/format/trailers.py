@@ -285,25 +285,27 @@ def trailer_until_hash(
         SizeLimitError: an idempotency key is too long.
     """
     first_id = EntryId(after.last_id + 1)
+    optional_fields = []
+    if fields.salt:
+        optional_fields.append(b',"salt":"%b"' % hexlify(fields.salt))
+    if fields.authors:
+        optional_fields.append(_encode_authors(fields.authors, first_id))
+    if fields.keys:
+        optional_fields.append(_KEYS_FIELD + _encode_keys(fields.keys))
+    if fields.topics:
+        optional_fields.append(_TOPICS_FIELD + _encode_topics(fields.topics))
+    if fields.consumers:
+        optional_fields.append(encode_consumers(fields.consumers, consumers_before))
+    if fields.members:
+        optional_fields.append(encode_members(fields.members))
+    if fields.erasure:
+        optional_fields.append(_encode_erasure(fields.erasure))
+    if seal:
+        optional_fields.append(_SEAL_FIELD)
+    prev = after.hash.hex().encode()
     return (
-        b'{"batch":{"first":%d,"last":%d,"epoch":%d,"commit":%d,"time":"%b"%b%b%b%b%b%b%b%b'
-        b',"prev":"%b","hash":"'
-        % (
-            first_id,
-            last_id,
-            epoch,
-            committed_id,
-            time,
-            b',"salt":"%b"' % hexlify(fields.salt) if fields.salt else b"",
-            _encode_authors(fields.authors, first_id) if fields.authors else b"",
-            _KEYS_FIELD + _encode_keys(fields.keys) if fields.keys else b"",
-            _TOPICS_FIELD + _encode_topics(fields.topics) if fields.topics else b"",
-            encode_consumers(fields.consumers, consumers_before) if fields.consumers else b"",
-            encode_members(fields.members) if fields.members else b"",
-            _encode_erasure(fields.erasure) if fields.erasure else b"",
-            _SEAL_FIELD if seal else b"",
-            after.hash.hex().encode(),
-        )
+        b'{"batch":{"first":%d,"last":%d,"epoch":%d,"commit":%d,"time":"%b"%b,"prev":"%b","hash":"'
+        % (first_id, last_id, epoch, committed_id, time, b"".join(optional_fields), prev)
     )
 
 
@@ -484,24 +486,18 @@ def parse_topics(encoded: bytes, first: int, last: int) -> Topics:
     # The decoder silently drops duplicate topic names, so detect them by counting quotes. Each name
     # has exactly two, unless some quotes are escaped.
     has_each_once = encoded.count(b'"') == 2 * len(topics) or b"\\" in encoded
-    are_topics = (
-        bool(ids)
-        and has_each_once
-        and all(topics.values())
-        and all(topics)
-        and (
-            4 * max(map(len, topics)) <= TOPIC_BYTES_MAX
-            or max(len(name.encode()) for name in topics) <= TOPIC_BYTES_MAX
-        )
-        and first <= min(ids) <= max(ids) <= last
-        and len(set(ids)) == len(ids)
-        and not [
-            topic_ids
-            for topic_ids in topics.values()
-            if len(topic_ids) > 1 and list(topic_ids) != sorted(topic_ids)
-        ]
-    )
-    return topics if are_topics else NO_TOPICS
+    if not (ids and has_each_once and all(topics.values()) and all(topics)):
+        return NO_TOPICS
+    # For speed, short names are not encoded: a character takes at most four bytes.
+    may_be_too_long = 4 * max(map(len, topics)) > TOPIC_BYTES_MAX
+    if may_be_too_long and max(len(name.encode()) for name in topics) > TOPIC_BYTES_MAX:
+        return NO_TOPICS
+    if min(ids) < first or max(ids) > last or len(set(ids)) != len(ids):
+        return NO_TOPICS
+    for topic_ids in topics.values():
+        if len(topic_ids) > 1 and list(topic_ids) != sorted(topic_ids):
+            return NO_TOPICS
+    return topics
 
 
 # --- shortcuts ----------------------------------------------------------------------------
@@ -605,11 +601,9 @@ def parse_plain_keys_and_topics(
     keys = _parse_plain_keys(
         encoded[len(_KEYS_FIELD) - 1 : offset - 1 if topics else None], first=first, last=last
     )
-    return (
-        None
-        if keys is None or (topics and encoded[offset - 1 : offset] != b",")
-        else (keys, topics)
-    )
+    if keys is None or (topics and encoded[offset - 1 : offset] != b","):
+        return None
+    return keys, topics
 
 
 def _parse_plain_keys(encoded: bytes, *, first: int, last: int) -> Mapping[EntryId, str] | None:

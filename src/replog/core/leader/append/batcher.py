@@ -144,7 +144,9 @@ class Batcher:
             self.in_flight[request] = append
         for _ in self.in_flight:
             self.queue.popitem(last=False)
-        self.keys, self.topics, self.authors = tuple(keys), topics, tuple(authors)
+        self.keys = tuple(keys)
+        self.topics = topics
+        self.authors = tuple(authors)
         return tuple(messages)
 
     def take_in_flight(self) -> list[Append]:

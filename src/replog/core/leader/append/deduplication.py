@@ -97,7 +97,9 @@ class KeyWindow:
         if len(self._topics_by_id) > self.size_entries * 5 // 4:  # The slack makes this rare.
             first_id = self.first_id(last_id)
             known = self._topics_by_id.items()
-            self._topics_by_id = {one: topic for one, topic in known if one >= first_id}
+            self._topics_by_id = {
+                entry_id: topic for entry_id, topic in known if entry_id >= first_id
+            }
 
     def candidate_ids(
         self, keys: tuple[str | None, ...], *, last_id: EntryId, scope: KeyScope = ALL_TOPICS
@@ -112,8 +114,10 @@ class KeyWindow:
         first_id = self.first_id(last_id)
         topics = self._topics_by_id
 
-        def may_count(one: EntryId) -> bool:
-            return one >= first_id and (one not in topics or topics[one].startswith(scope))
+        def may_count(entry_id: EntryId) -> bool:
+            return entry_id >= first_id and (
+                entry_id not in topics or topics[entry_id].startswith(scope)
+            )
 
         in_window = tuple(tuple(filter(may_count, ids)) for ids in stored_ids)
         return in_window if any(in_window) else None

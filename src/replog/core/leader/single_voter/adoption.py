@@ -66,7 +66,9 @@ class Adoption:
     def start(self, donor: Peer, out: list[Effect]) -> None:
         """Request the batches that follow this log's durable head."""
         assert donor.link is not None, f"the donor {donor.url} is not connected"
-        self.donor, self._link, self._progress_at = donor, donor.link, self._state.now
+        self.donor = donor
+        self._link = donor.link
+        self._progress_at = self._state.now
         local_head = self._start_head = self._state.durable_head
         self._buffer.restart(local_head)
         text = (

@@ -282,15 +282,18 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes | RejectedReco
     request: _OtlpMessage = (
         _JsonMessage(body or b"{}") if is_json else _ProtobufMessage(memoryview(body))
     )
-    if not request.has("resourceLogs") and (compact(body or b"{}") != b"{}" if is_json else body):
-        raise ValueError("it has no resourceLogs")  # Otherwise records would be dropped silently.
+    if not request.has("resourceLogs"):
+        is_empty = compact(body or b"{}") == b"{}" if is_json else not body
+        if not is_empty:  # Its records would be dropped silently.
+            raise ValueError("it has no resourceLogs")
     unread_lists = sum(1 for _ in _RECORD_LIST_START.finditer(body)) if is_json else 0
     for resource_logs in request.repeated("resourceLogs"):
         resource = _encode_or_reject(_resource_fields, resource_logs)
         for scope_logs in resource_logs.repeated("scopeLogs"):
             scope = _encode_or_reject(_scope_fields, scope_logs)
             for index, record in enumerate(scope_logs.repeated("logRecords")):
-                unread_lists -= index == 0
+                if index == 0:
+                    unread_lists -= 1
                 if record.is_span_or_metric():
                     raise ValueError("it holds traces or metrics, and this node stores only logs")
                 if isinstance(resource, RejectedRecord):

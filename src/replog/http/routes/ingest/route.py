@@ -207,8 +207,9 @@ class _IngestProgress:
         if self.delivery.is_otlp:
             is_json = self.delivery.is_json
             return export_response(status, self.rejected, self.warning(), is_json=is_json)
+        outcome: Final = "pending" if self.is_pending else "success"
         ingested = Ingested(
-            "pending" if self.is_pending else "success",
+            outcome,
             self.count,
             first=self.first or UNSET,
             last=self.last or UNSET,
@@ -421,11 +422,13 @@ class IngestRoute:
     def _append_request(self, batch: IngestBatch, progress: _IngestProgress) -> AppendRequest:
         count = len(batch.messages)
         size = batch.size + ENTRY_LOG_OVERHEAD_BYTES
+        timeout_s = DEGRADED_TIMEOUT_S if self._is_degraded else APPEND_TIMEOUT_S
+        keys = () if batch.key is None else expand_batch_key(batch.key, count)
         request = AppendRequest(
             tuple(batch.messages),
             concern=None,
-            timeout_s=DEGRADED_TIMEOUT_S if self._is_degraded else APPEND_TIMEOUT_S,
-            keys=() if batch.key is None else expand_batch_key(batch.key, count),
+            timeout_s=timeout_s,
+            keys=keys,
             # One record may exceed the limit of a batch. The master then accepts it only alone.
             is_batch=count > 1 or size <= self._limits.batch_body_bytes_max,
             is_ingested=True,
@@ -478,17 +481,21 @@ def _parse_delivery(raw_path: bytes, query: bytes, headers: Headers) -> Delivery
     fields = dict(headers)
     dedupe = DEDUPE_PARAMETER(params)
     names = HEADER_PARAMETER.parse_all(query) if HEADER_PARAMETER.name in params else ()
+    split = SPLIT_PARAMETER(params)
+    media_type = _media_type(fields)
+    named_headers = tuple(NamedHeader.find(name, headers) for name in names)
+    id_header = None
+    if dedupe and dedupe != DEDUPE_BY_BODY:
+        id_header = NamedHeader.find(dedupe, headers)
     delivery = Delivery(
         topic=topic,
         is_otlp=path.endswith(OTLP_SUFFIX),
-        split=SPLIT_PARAMETER(params),
+        split=split,
         deduplicates_by_body=dedupe == DEDUPE_BY_BODY,
-        media_type=_media_type(fields),
+        media_type=media_type,
         fields=fields,
-        named_headers=tuple(NamedHeader.find(name, headers) for name in names),
-        id_header=NamedHeader.find(dedupe, headers)
-        if dedupe and dedupe != DEDUPE_BY_BODY
-        else None,
+        named_headers=named_headers,
+        id_header=id_header,
     )
     delivery.check_format()
     return delivery
