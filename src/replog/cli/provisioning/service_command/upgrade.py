@@ -1,0 +1,78 @@
+"""`replog service upgrade`: replaces the installed units with those of this release."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import time
+from pathlib import Path
+from typing import Final
+
+from replog.cli.output import print_note
+from replog.cli.provisioning import service as machine
+from replog.cli.provisioning.node_files import write_public
+from replog.cli.provisioning.service_command import systemd
+from replog.cli.provisioning.templates import render_template, template_names
+
+_INVITED_EDITS: Final = ("User", "ReadWritePaths")
+"""The units of 1.10.0 told users to edit these settings."""
+_FORMER_COMMAND: Final = re.compile(
+    r'ExecStart=.*/replog"? ('
+    r"outbox \$\{DATABASE_URL\} --metrics-port \$\{METRICS_PORT\}"
+    r"|backup /var/lib/replog-backup(@[\w-]+)? --track local"
+    r"|backup \$\{BUCKET_URL\} --follow --track offsite "
+    r"--metrics-host \$\{METRICS_HOST\} --metrics-port \$\{METRICS_PORT\})"
+)
+"""These lines of 1.10.0 differ from today's, but are not a user's edits."""
+
+
+def upgrade_units() -> None:
+    """Upgrade the units of all clusters, including those of nodes. No service is restarted."""
+    for path in sorted(machine.UNIT.parent.glob("replog*")):
+        stem, _, instance = path.stem.partition("@")
+        template = stem + path.suffix if instance else path.name
+        if template not in template_names():
+            continue
+        if path.is_symlink():
+            print_note(f"warning: {path} was not updated, because it is a link")
+        else:
+            _upgrade_unit(path, render_template(template, instance or None))
+    systemd.systemctl("daemon-reload")
+
+
+def _upgrade_unit(path: Path, new_text: str) -> None:
+    old_text = path.read_text()
+    if old_text == new_text:
+        print_note(f"{path} is up to date")
+        return
+    copy = Path(f"{path}.old-{time.time():.0f}")
+    shutil.copy(path, copy)
+    new_lines = _assignments(new_text)
+    kept = []
+    lost_names = []
+    for line in _assignments(old_text):
+        name = line.partition("=")[0].strip()
+        if line in new_lines or _FORMER_COMMAND.fullmatch(line):
+            continue
+        if name in _INVITED_EDITS:
+            kept.append(line)
+        elif name not in lost_names:
+            lost_names.append(name)  # Its value may be a secret.
+    if kept:
+        drop_in = Path(f"{path}.d", "00-edits.conf")
+        earlier = drop_in.read_text().splitlines() if drop_in.exists() else []
+        write_public(drop_in, "\n".join(["[Service]", *kept, *earlier]) + "\n")
+        print_note(f"moved {', '.join(kept)} to {drop_in}")
+    write_public(path, new_text)
+    print_note(f"updated {path}, and kept the old one as {copy.name}")
+    if lost_names:
+        print_note(
+            f"warning: the old file had other values for {', '.join(lost_names)}. If they were "
+            f"your edits, repeat them with `systemctl edit {path.name}` before the next restart"
+        )
+
+
+def _assignments(unit_text: str) -> list[str]:
+    lines = [line.strip() for line in unit_text.splitlines()]
+    without_comments = "\n".join(line for line in lines if not line.startswith(("#", ";")))
+    return re.findall(r"(?m)^\w+ *=.*", without_comments.replace("\\\n", " "))
