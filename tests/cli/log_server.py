@@ -34,6 +34,7 @@ class FakeLog:
     advertised_url: str = ""
     peer_url: str = ""
     etag_requests: int = 0
+    get_requests: int = 0
 
     @property
     def messages(self):
@@ -73,6 +74,7 @@ def log_server(log):
             self.end_headers()
 
         def do_GET(self):
+            log.get_requests += 1
             parts = urlsplit(self.path)
             if parts.path == "/health":
                 body = json.dumps(log.default_health())
@@ -86,7 +88,7 @@ def log_server(log):
                 body = json.dumps(log.consumers)
             else:
                 query = parse_qs(parts.query)
-                first, limit = int(query["from"][0]), int(query["limit"][0])
+                first, limit = int(query.get("from", [1])[0]), int(query["limit"][0])
                 shown = list(enumerate(log.messages, 1))[first - 1 : first - 1 + limit]
                 body = "".join(json.dumps({"id": i, "message": m}) + "\n" for i, m in shown)
             self.send_response(200)

@@ -1,6 +1,9 @@
 """The parts of `replog consume` and `replog consumers`.
 
-consumer_check  tries a consumer's filters before it starts
-consumer_table  the table of consumers
-failed_entries  describes failed and waiting entries, with what to do
+consumer_check    tries a consumer's filters before it starts
+consumer_table    the table of consumers
+blocking_entries  describes the entry that blocks a consumer, with what to do
+failed_entries    describes failed and waiting entries, with what to do
+entry_actions     retries and dismisses failed entries
+offset_changes    moves and deletes a consumer
 """

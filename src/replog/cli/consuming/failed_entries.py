@@ -17,7 +17,7 @@ from replog.core.text import printable
 class Suggest(Protocol):
     """Formats a command, like `NodeClient.suggest`."""
 
-    def __call__(self, name: str, *arguments: object) -> str: ...
+    def __call__(self, name: str, *arguments: object, **options: object) -> str: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,11 +76,17 @@ def _rank_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
 
 
 def describe_failed_entries(
-    node: NodeClient, failed: Mapping[int, str], count_max: int
+    node: NodeClient | None, failed: Mapping[int, str], count_max: int
 ) -> list[str]:
-    """Describe up to `count_max` groups, with one request for each, and count the others."""
+    """Describe up to `count_max` groups, and count the others.
+
+    Each group's topic costs a request to `node`. Without a node, the topics are left out.
+    """
     groups = _rank_groups(failed)
-    lines = [group.describe(_fetch_topic(node, group)) for group in groups[:count_max]]
+    lines = []
+    for group in groups[:count_max]:
+        topic = _fetch_topic(node, group) if node else None
+        lines.append(group.describe(topic))
     if remaining_count := sum(len(group.ids) for group in groups[count_max:]):
         lines.append(f"the list has {format_count(remaining_count, 'more entry')}")
     return lines
@@ -119,29 +125,34 @@ def advise_on_full_list(suggest: Suggest, name: str, failed: Mapping[int, str]) 
     if not groups:
         return "run the consumer with --order-per-topic, which delivers the waiting entries"
     largest = max(groups, key=lambda group: len(group.waiting_ids))
-    return f"to free the list, fix the cause. {_offer_actions(suggest, name, largest)}"
+    return f"to free the list, fix the cause. {_offer_actions(suggest, name, failed, largest)}"
 
 
 def advise_on_failed_entries(suggest: Suggest, consumer: replog.Consumer) -> str:
     """Say what to do about the first entry that `describe_failed_entries` names."""
     group = _rank_groups(consumer.failed)[0]
+    actions = _offer_actions(suggest, consumer.name, consumer.failed, group)
     if not group.is_held:  # The list does not show whether the consumer has the option.
         return (
             "fix the cause. The consumer retries when it next starts, or with --order-per-topic by "
-            f"itself. {_offer_actions(suggest, consumer.name, group)}"
+            f"itself. {actions}"
         )
     is_running = bool(consumer.holder) and not consumer.is_silent
     start = "start the consumer with --order-per-topic"
     if not group.has_failed:
         return "the consumer attempts it by itself" if is_running else start
     remedy = "; the consumer retries by itself" if is_running else f", and {start}"
-    return f"fix the cause{remedy}. {_offer_actions(suggest, consumer.name, group)}"
+    return f"fix the cause{remedy}. {actions}"
 
 
-def _offer_actions(suggest: Suggest, name: str, group: FailedGroup) -> str:
+def _offer_actions(
+    suggest: Suggest, name: str, failed: Mapping[int, str], group: FailedGroup
+) -> str:
     retry = suggest("consumers", "retry", name, str(group.first_id))
     dismiss = suggest("consumers", "dismiss", name, str(group.first_id))
     text = f"To retry entry {group.first_id} now: `{retry}`. To give it up: `{dismiss}`"
     if group.waiting_ids:
         text += ". The entries behind it then follow, unless you add --with-waiting"
+    if len(failed) > len(group.ids):
+        text += ". For the whole list, replace the id with --all"
     return text

@@ -1,0 +1,153 @@
+"""`consumers set` and `consumers delete`. Each returns a phrase that describes its result."""
+
+from __future__ import annotations
+
+import replog
+from replog.cli.consuming.blocking_entries import find_own_checkpoint, offer_skip
+from replog.cli.nodes.node_client import REQUEST_TIMEOUT_S, NodeClient
+from replog.cli.output import ExitCode, fail, format_count, print_note
+from replog.cli.reading.positions import parse_position
+from replog.client.results import Consumer
+from replog.core.text import printable
+
+LISTED_BY_OPERATOR = "listed as failed by an operator"
+
+
+class StoredConsumer(Consumer, frozen=True, kw_only=True):
+    """A consumer with everything that a change can destroy."""
+
+    owner: str | None = None
+
+
+def fetch_consumer(node: NodeClient, name: str) -> StoredConsumer | None:
+    stored = node.fetch("/consumers", list[StoredConsumer])
+    return next((row for row in stored if row.name == name), None)
+
+
+def _put_at_master(node: NodeClient, name: str, body: object) -> None:
+    from replog.client.clients import run_blocking
+    from replog.client.wire import NodeRequest, consumer_request
+
+    request = consumer_request("PUT", name, body)
+    run_blocking(
+        node.client.calls.retrier.send_to_master(
+            lambda url: NodeRequest(url, request, REQUEST_TIMEOUT_S), lambda _: None, within_s=None
+        )
+    )
+
+
+def print_undo(node: NodeClient, state: str, *arguments: str, **options: object) -> None:
+    """Print how to undo a change. Call it first, because the change's response may be lost."""
+    print_note(f"{state}. To undo: {node.suggest('consumers', *arguments, **options)}")
+
+
+def set_offset(
+    node: NodeClient,
+    name: str,
+    before: StoredConsumer | None,
+    first: str | None,
+    failed_ids: list[int],
+) -> str:
+    """Set the offset, add failed entries, or both."""
+    if first is not None:
+        next_id = resolve_start_option(node, first, "--from")
+        _print_undo_of_reset(node, name, before, next_id)
+    elif before is None:
+        fail(f"there is no consumer {name}: add --from to create it", ExitCode.NOT_FOUND)
+    else:
+        next_id = before.handled_id + 1
+    result = f"continues from entry {next_id}"
+    if before is not None and find_own_checkpoint(before):
+        print_note(f"warning: {_explain_own_checkpoint(node, before)}")
+        result = f"has the offset {next_id - 1} in the cluster, but continues from its checkpoint"
+        # The entry would keep blocking the consumer, and no retry could take it off the list.
+        failed_ids = [entry_id for entry_id in failed_ids if entry_id != before.stuck_id]
+    if not failed_ids:
+        node.client.set_consumer(name, next_id)
+        return result
+    failed = dict.fromkeys(failed_ids, LISTED_BY_OPERATOR) | (before.failed if before else {})
+    _put_at_master(node, name, {"handled_id": next_id - 1, "failed": failed})
+    return f"{result}, with {format_count(len(failed), 'entry')} failed"
+
+
+def _print_undo_of_reset(
+    node: NodeClient, name: str, before: StoredConsumer | None, next_id: int
+) -> None:
+    if before is None:
+        print_undo(node, f"{name} is a new consumer", "delete", name)
+        return
+    old_id = str(before.handled_id + 1)
+    print_undo(node, f"the next entry of {name} was {old_id}", "set", name, from_=old_id)
+    if any(entry_id < next_id for entry_id in before.failed):
+        print_note(
+            f"{name} keeps its failed and waiting entries, and still attempts them. "
+            f"`{node.suggest('consumers')}` shows how to dismiss them"
+        )
+
+
+def _explain_own_checkpoint(node: NodeClient, consumer: StoredConsumer) -> str:
+    return (
+        f"{consumer.name} keeps its own checkpoint, so this command does not move it. "
+        f"{offer_skip(node.suggest, consumer)}"
+    )
+
+
+def skip_entry(node: NodeClient, name: str, before: StoredConsumer | None, entry_id: int) -> str:
+    """Mark an entry as failed and move past it. The master checks that it is still blocking."""
+    if before is not None and before.stuck_id == entry_id and find_own_checkpoint(before):
+        fail(_explain_own_checkpoint(node, before), ExitCode.ENVIRONMENT)
+    try:
+        _put_at_master(node, name, {"handled_id": entry_id, "skip_stuck": True})
+    except replog.RequestError as error:
+        if error.problem.name == "skip-refused":
+            fail(printable(error.problem.detail), ExitCode.ENVIRONMENT)
+        if error.problem.members.get("field") != "skip_stuck":
+            raise
+        reset = node.suggest("consumers", "set", name, from_=entry_id + 1, failed=entry_id)
+        fail(
+            "--skip needs a master with release 1.11 or later. Upgrade it, or check that the "
+            f"offset of {name} is still {entry_id - 1}, and run: `{reset}`",
+            ExitCode.ENVIRONMENT,
+        )
+    return f"has marked entry {entry_id} as failed, and continues from entry {entry_id + 1}"
+
+
+def delete_consumer(node: NodeClient, name: str, before: StoredConsumer | None) -> str:
+    if before is not None:
+        _print_undo_of_deletion(node, name, before)
+    node.client.delete_consumer(name)
+    return "is deleted"
+
+
+def _print_undo_of_deletion(node: NodeClient, name: str, before: StoredConsumer) -> None:
+    old_id = str(before.handled_id + 1)
+    state = f"the next entry of {name} was {old_id}"
+    if before.owner:
+        state += (
+            f". If the token of its owner {printable(before.owner)} is limited to some topics, "
+            "use that token to create it again"
+        )
+    print_undo(node, state, "set", name, from_=old_id, failed=list(before.failed))
+
+
+def resolve_start_option(node: NodeClient, text: str, option: str) -> int:
+    """Convert a start position to an entry id. An invalid position is a usage error."""
+    from replog.client.clients import run_blocking
+    from replog.client.consumer.source import future_start_warning, parse_start, resolve_start
+
+    def resolve(start: str) -> int:
+        retrier = node.client.calls.retrier
+        return run_blocking(resolve_start(retrier, parse_start(start, option), option))
+
+    position = parse_position(option, text)
+    try:
+        first_id = (
+            max(resolve("start"), resolve("now") - position.last)
+            if position.last
+            else resolve(text)
+        )
+    except ValueError as error:
+        fail(str(error), ExitCode.USAGE)
+    if warning := future_start_warning(text, first_id, option):
+        print_note(f"warning: {warning}")
+    return first_id

@@ -1,0 +1,171 @@
+"""Finds the consumers and backups that need attention, with a bounded number of requests."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+
+import replog
+from replog.cli.consuming.blocking_entries import (
+    advise_on_blocking_entry,
+    describe_last_error,
+    offer_skip,
+)
+from replog.cli.consuming.failed_entries import (
+    advise_on_failed_entries,
+    advise_on_full_list,
+    describe_failed_entries,
+    describe_full_list,
+    is_list_full,
+)
+from replog.cli.diagnostics.diagnosis import EXAMPLES_PER_KIND, Diagnosis
+from replog.cli.diagnostics.probing import ProbedNode, fetch_first_recent_id, list_consumers
+from replog.cli.nodes.node_client import NodeClient
+from replog.cli.output import CommandError, format_count
+from replog.core.text import BACKUP_CONSUMER_PREFIX
+
+DELAY_MAX = "15m"
+"""How long an entry may wait for a stopped consumer, or for a backup as in `ReplogBackupStale`."""
+
+
+def diagnose_consumers(
+    member: ProbedNode, *, is_strict: bool, allowed_stopped: Collection[str]
+) -> Iterator[Diagnosis]:
+    """Ask the node `member` for consumers that are stopped, stuck or have failed entries.
+
+    Args:
+        is_strict: a consumer needs action if it is stuck, or has stopped and lacks an old entry.
+            So does a log without a tracked backup, as after a restore, which forgets the backups.
+        allowed_stopped: the consumers that may be stopped for any length of time.
+    """
+    try:
+        consumers = list_consumers(member)
+    except CommandError as error:
+        if is_strict:
+            text = f"cannot check the consumers and backups: {error}"
+            yield Diagnosis(member.url, text, "fix the cause, and run this command again")
+        return
+    backups = [consumer for consumer in consumers if _is_backup(consumer)]
+    others = [consumer for consumer in consumers if not _is_backup(consumer)]
+    if is_strict and not backups:
+        advice = (
+            "start a backup with --track. After a restore, it needs a new directory or prefix: "
+            "see docs/operations/backup.md"
+        )
+        yield Diagnosis(member.url, "found no backup that reports its progress", advice)
+    first_recent_id = None
+    if any(consumer.lag for consumer in (consumers if is_strict else backups)):
+        first_recent_id = fetch_first_recent_id(member, DELAY_MAX)
+    for backup in backups:
+        yield from _diagnose_backup(member, backup, first_recent_id)
+    failing = [consumer for consumer in others if consumer.failed]
+    with member.connect() as node:
+        for index, consumer in enumerate(failing):
+            topic_source = node if index < EXAMPLES_PER_KIND else None
+            yield from _diagnose_failed_entries(member, consumer, topic_source)
+    for consumer in others:
+        if consumer.handled_id + 1 < member.health.first_id:
+            yield _diagnose_deleted_entries(member, consumer)
+        if consumer.lag and (consumer.is_silent or not consumer.holder):
+            finding = _diagnose_stopped(member, consumer)
+            if is_strict and consumer.name not in allowed_stopped:
+                finding = _escalate_if_overdue(finding, consumer, first_recent_id)
+            yield finding
+        elif last_error := describe_last_error(consumer):
+            yield Diagnosis(
+                member.url,
+                f"the consumer {consumer.name} is stuck on {last_error}",
+                advise_on_blocking_entry(member.suggest, consumer),
+                needs_no_action=not is_strict,
+                kind="stuck consumers",
+            )
+
+
+def _is_backup(consumer: replog.Consumer) -> bool:
+    return consumer.name.startswith(BACKUP_CONSUMER_PREFIX)
+
+
+def _diagnose_backup(
+    member: ProbedNode, consumer: replog.Consumer, first_recent_id: int | None
+) -> Iterator[Diagnosis]:
+    """Judge a backup by its delay, because it holds no lease and lags between its uploads."""
+    name = consumer.name
+    next_id = consumer.handled_id + 1
+    first_id = member.health.first_id
+    delete = member.suggest("consumers", "delete", name)
+    retire = f"If it is no longer needed, remove it from keep_for on all nodes, and run: {delete}"
+    if next_id < first_id:
+        text = f"{name} lacks entries {next_id} to {first_id - 1}, which have been deleted"
+        advice = f"keep that backup, and start one in a new directory or prefix. {retire}"
+        yield Diagnosis(member.url, text, advice, kind="backups that lack deleted entries")
+    elif consumer.lag and first_recent_id is not None and next_id < first_recent_id:
+        text = f"{name} lacks {format_count(consumer.lag, 'entry')}, for over {DELAY_MAX}"
+        advice = f"start the backup, or read the cause in its output. {retire}"
+        yield Diagnosis(member.url, text, advice, kind="stale backups")
+
+
+def _diagnose_failed_entries(
+    member: ProbedNode, consumer: replog.Consumer, topic_source: NodeClient | None
+) -> Iterator[Diagnosis]:
+    name = consumer.name
+    examples = "; ".join(describe_failed_entries(topic_source, consumer.failed, EXAMPLES_PER_KIND))
+    count = format_count(len(consumer.failed), "entry")
+    text = f"the consumer {name} has marked {count} as failed: {examples}"
+    advice = advise_on_failed_entries(member.suggest, consumer)
+    advice += f". To see all errors: {member.suggest('consumers', json=True)}"
+    yield Diagnosis(member.url, text, advice, kind="consumers with failed entries")
+    if is_list_full(consumer.failed):
+        yield Diagnosis(
+            member.url,
+            describe_full_list(name, consumer.stuck_id),
+            advise_on_full_list(member.suggest, name, consumer.failed),
+            kind="consumers whose list of failed entries is full",
+        )
+
+
+def _diagnose_deleted_entries(member: ProbedNode, consumer: replog.Consumer) -> Diagnosis:
+    ids = f"entries {consumer.handled_id + 1} to {member.health.first_id - 1}"
+    return Diagnosis(
+        member.url,
+        f"the consumer {consumer.name} has not processed {ids}, which have been deleted",
+        "to skip them: " + member.suggest("consumers", "set", consumer.name, from_="start"),
+        kind="consumers whose next entries have been deleted",
+    )
+
+
+def _diagnose_stopped(member: ProbedNode, consumer: replog.Consumer) -> Diagnosis:
+    delete = member.suggest("consumers", "delete", consumer.name)
+    advice = f"start it. If it is no longer needed, delete it with its offset: {delete}"
+    if consumer.name in member.details.settings.get("keep_for", "").split(","):
+        advice = "start it, or remove it from keep_for on all nodes before you delete it"
+    if last_error := describe_last_error(consumer):
+        advice += f"\n  it was stuck on {last_error}. {offer_skip(member.suggest, consumer)}"
+    since = f" since {consumer.holder} stopped responding" if consumer.is_silent else ""
+    backlog = f"{format_count(consumer.lag, 'entry')} left to process"
+    return Diagnosis(
+        member.url,
+        f"the consumer {consumer.name} is not running{since}, with {backlog}",
+        advice,
+        needs_no_action=True,
+        kind="consumers that are not running",
+    )
+
+
+def _escalate_if_overdue(
+    finding: Diagnosis, consumer: replog.Consumer, first_recent_id: int | None
+) -> Diagnosis:
+    """Make a stopped consumer need action, unless its next entry is known to be recent."""
+    if first_recent_id is None:
+        age = "for an unknown time"
+    elif consumer.handled_id + 1 < first_recent_id:
+        age = f"for over {DELAY_MAX}"
+    else:
+        return finding
+    exemption = f"if it runs on a schedule, add --allow-stopped {consumer.name} to this check"
+    return replace(
+        finding,
+        text=f"{finding.text}, {age}",
+        advice=f"{finding.advice}\n  {exemption}",
+        needs_no_action=False,
+        kind="stopped consumers that are overdue",
+    )
