@@ -295,7 +295,7 @@ def _node_states() -> tuple[bytes, ...]:
             epoch_owner=NodeId("n-2"),
             members=("http://a", "http://é"),
             is_loss_unsettled=True,
-            accepted=Position(Epoch(6), EntryId(12)),
+            accepted_loss=Position(Epoch(6), EntryId(12)),
         ),
     )
     return tuple(map(_encode, states))

@@ -111,13 +111,13 @@ def test_node_remembers_the_latest_membership_unless_it_was_uncommitted(
         )
         heads.append(directory.log.sync())
         directory.persist_membership_version()
-    assert directory.state.list_number == 4
+    assert directory.state.membership_number == 4
     directory.log.truncate(heads[0])
     directory.update_state(is_loss_unsettled=lost_end)
     directory.persist_membership_version()
     directory.close()
     again = open_directory(disk, path, role=Role.SECONDARY, take_over=False)
-    assert again.state.list_number == known
+    assert again.state.membership_number == known
 
 
 def test_epoch_whose_sync_failed_is_made_durable_by_the_next_start():

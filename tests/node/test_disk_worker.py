@@ -338,7 +338,7 @@ async def test_accepted_loss_is_persisted_when_a_newer_update_supersedes_it(benc
     await until(lambda: bench.disk.refused >= 1, "the job waits")
     bench.writer.submit(StoreTailLoss(is_resolved=False))
     bench.disk.refuses = ()
-    await until(lambda: bench.directory.state.accepted == accepted, "the state is stored")
+    await until(lambda: bench.directory.state.accepted_loss == accepted, "the state is stored")
     await until(lambda: bench.is_idle, "both updates are done")
     assert bench.directory.state.is_loss_unsettled, "the latest update wins"
 
@@ -427,13 +427,13 @@ async def test_truncated_membership_is_forgotten(bench):
     for number in (1, 2):
         members = Members(number, ())
         bench.writer.submit(Persist(EntryId(4), (), Epoch(1), EntryId(3), members=members))
-    await until(lambda: bench.directory.state.list_number == 2, "both are stored")
+    await until(lambda: bench.directory.state.membership_number == 2, "both are stored")
     [first, _] = [event.head for event in bench.events if isinstance(event, Persisted)]
     bench.writer.submit(TruncateLog(first))
     await until(
         lambda: bench.events[-1] == LogTruncated(first, ANY), "the second batch is truncated"
     )
-    assert bench.directory.state.list_number == 1
+    assert bench.directory.state.membership_number == 1
 
 
 def test_writer_thread_exits_quietly_when_the_disk_resumes_after_shutdown(tmp_path):

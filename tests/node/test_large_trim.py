@@ -138,7 +138,7 @@ def test_older_trim_between_two_steps_keeps_the_stored_trim_point(directory):
     jobs = new_jobs(directory)
     jobs.run(Trim(41))
     jobs.run(Trim(31))
-    assert directory.state.beginning.last_id == 40
+    assert directory.state.trim_point.last_id == 40
 
 
 def test_trim_of_a_damaged_log_takes_one_step(directory, tmp_path):

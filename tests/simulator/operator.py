@@ -190,7 +190,7 @@ def _knows_voters(node: SimNode) -> bool:
     """Whether a node still has the latest membership that it ever stored."""
     members, state = node.directory.log.members, node.directory.state
     number = members.sequence_number if members else 0
-    return not state.is_loss_unsettled or number >= state.list_number
+    return not state.is_loss_unsettled or number >= state.membership_number
 
 
 def _restart_with_seeds(world: World, node: SimNode, urls: list[str]) -> None:

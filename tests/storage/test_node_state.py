@@ -19,6 +19,7 @@ from replog.storage.node_state import (
     DurableMark,
     MarksFile,
     StoredNodeState,
+    TrimPoint,
     load_node_state,
     store_node_state,
 )
@@ -198,8 +199,8 @@ def test_node_state_round_trips(json_path):
     assert load(json_path) is None
     for given_ in (
         {},
-        {"accepted": Position(Epoch(1003), EntryId(42))},
-        {"spent": ("take-over", "accept-loss")},
+        {"accepted_loss": Position(Epoch(1003), EntryId(42))},
+        {"applied_flags": ("take-over", "accept-loss")},
     ):
         state = StoredNodeState(node_id=NodeId("a"), **given_)
         store_node_state(DISK, str(json_path), state)
@@ -217,6 +218,20 @@ def test_node_state_is_plain_json_that_older_versions_can_read(json_path):
     json_path.write_text('{"format": 2, "something": "else"}')
     with pytest.raises(FormatError, match=r"node\.json is written in format 2.*newer version"):
         load(json_path)
+
+
+def test_node_state_keeps_the_keys_that_older_versions_wrote(json_path):
+    state = StoredNodeState(
+        node_id=NodeId("a"),
+        accepted_loss=Position(Epoch(3), EntryId(42)),
+        applied_flags=("take-over",),
+        membership_number=5,
+        trim_point=TrimPoint(EntryId(7), Epoch(2), "ab"),
+    )
+    store_node_state(DISK, str(json_path), state)
+    stored_keys = list(json.loads(json_path.read_text()))
+    assert stored_keys[-5:] == ["accepted", "spent", "list_number", "beginning", "check"]
+    assert load(json_path) == state
 
 
 def test_altered_or_shortened_node_state_is_rejected(json_path):
@@ -276,7 +291,7 @@ STATES = st.builds(
     epoch_owner=st.none() | NAMES.map(NodeId),
     members=st.lists(NAMES, max_size=4).map(tuple),
     has_failover=st.booleans(),
-    list_number=st.integers(0, 2**53),
+    membership_number=st.integers(0, 2**53),
 )
 
 
@@ -287,7 +302,7 @@ def test_random_node_states_and_marks_round_trip(tmp_path_factory, state, digest
     path.write_bytes(module._encode(state))
     assert load(path) == state
     assert json.loads(path.read_text())["node_id"] == state.node_id
-    id_ = EntryId(state.list_number)
+    id_ = EntryId(state.membership_number)
     mark = DurableMark(Head(state.epoch, id_, digest), EntryId(number), number)
     line = module._durable_line(mark, 17, id_)
     assert len(line) == BLOCK_BYTES

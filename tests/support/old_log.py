@@ -21,11 +21,13 @@ import shutil
 import signal
 import uuid
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
+
+from msgspec import structs
 
 from replog.core.types import Head
 from replog.storage.files import PosixFilesystem
@@ -145,7 +147,9 @@ class OldLog:
             marks.store_commit_mark(self.entries)
             marks.store_durable_mark(mark)
             marks.close()
-            stored = replace(state, epoch=max(state.epoch, mark.head.epoch), beginning=trim_point)
+            stored = structs.replace(
+                state, epoch=max(state.epoch, mark.head.epoch), trim_point=trim_point
+            )
             store_node_state(PosixFilesystem(), str(directory / "node.json"), stored)
 
     def _encode_segments(

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 
+from msgspec import structs
+
 from replog.backup.erasure import ErasurePlan
 from replog.backup.offsets import OFFSETS_FILE_NAME
 from replog.backup.rewriter import BackupRewriter, RestorePoint
@@ -94,7 +96,7 @@ def restore_backup(
         log.store_durable_mark()
         # The result of an earlier restore or erasure has no membership, so only node.json knows.
         has_failover = rewriter.had_membership or bool(source.state and source.state.has_failover)
-        new_state = replace(
+        new_state = structs.replace(
             state,
             log_id=log_id,
             role=None,  # The first start then treats the log as new, as `failover = "new"` needs.

@@ -83,7 +83,7 @@ class ObservedProcess:
         self.checker, self.trusts_disks = node.world.checker, node.world.profile.is_capped
         self.takes_over = directory.should_apply_one_time_flag("take-over")
         self.accepts_loss = directory.should_apply_one_time_flag("accept-loss")
-        self.head, self.highest_membership = log.last_valid_head, state.list_number
+        self.head, self.highest_membership = log.last_valid_head, state.membership_number
         self._set_members(log.latest_membership_record)
         self.epoch, self.vote = max(state.epoch, self.head.epoch), state.epoch_owner
         self.log_id, self.member_urls = state.log_id, state.members

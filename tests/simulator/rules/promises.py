@@ -221,7 +221,7 @@ class PromiseRules:
         """A disk that is too full for node.json leaves the number in the log until a later sync."""
         node, number = self._process.node, self._process.membership_number
         if self._full_disk_count > self._full_disk_count_before_last_sync:
-            number = min(number, node.directory.state.list_number)
+            number = min(number, node.directory.state.membership_number)
         self._promises.membership_number = number
 
     @property

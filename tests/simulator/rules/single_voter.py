@@ -32,7 +32,7 @@ class SingleVoterRules:
         self._process, self._require = process, process.require
         self._accepts_loss, self._has_log = process.accepts_loss, process.log_id is not None
         self._takes_over = process.takes_over and self._has_log
-        self._accepted_loss = process.node.directory.state.accepted
+        self._accepted_loss = process.node.directory.state.accepted_loss
         members = process.members.nodes if process.members else ()
         listed_urls = {one.peer_url for one in members if one.node_id != process.node_id}
         self._peer_urls = listed_urls if members else set(process.node.seed_urls)

@@ -11,8 +11,10 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
+
+from msgspec import structs
 
 from replog.core.errors import BucketError, ConfigurationError, OutOfSpaceError, StorageError
 from replog.node.disk.directory import (
@@ -69,7 +71,7 @@ class RestoreTarget:
             raise to_storage_error(error, f"{self.directory} cannot be emptied") from error
 
     def mark_as_unfinished(self) -> None:
-        self.store_state(replace(self.state, is_restoring=True))
+        self.store_state(structs.replace(self.state, is_restoring=True))
 
     def store_state(self, state: StoredNodeState) -> None:
         store_node_state(PosixFilesystem(), state_path(self.directory), state)
@@ -100,7 +102,7 @@ def open_restore_target(directory: str, *, is_archive: bool = False) -> Iterator
                 "empty directory"
             )
         state = before or StoredNodeState(node_id=new_node_id())
-        target = RestoreTarget(directory, replace(state, is_restoring=False))
+        target = RestoreTarget(directory, structs.replace(state, is_restoring=False))
         try:
             target.mark_as_unfinished()
             yield target
