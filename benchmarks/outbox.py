@@ -64,6 +64,14 @@ class Drain:
         return self.command_us_per_row + self.server_us_per_row
 
 
+@dataclass(frozen=True)
+class IdleCost:
+    """Shares of one core."""
+
+    relay_share: float
+    server_share: float
+
+
 def insert(connect: Callable, rows: int) -> None:
     with closing(connect()) as connection:
         for done in range(0, rows, INSERT_ROWS):
@@ -130,15 +138,24 @@ def drain(source: Source, rows: int, node_url: str, checkout: Path) -> Drain:
     )
 
 
-def measure_idle(source: Source, node_url: str, seconds: float) -> str:
+def measure_idle(source: Source, relay_pid: int, seconds: float) -> IdleCost:
+    server_s = source.server_cpu_s()
+    relay_s = process_cpu_s(relay_pid)
+    time.sleep(seconds)
+    return IdleCost(
+        relay_share=(process_cpu_s(relay_pid) - relay_s) / seconds,
+        server_share=(source.server_cpu_s() - server_s) / seconds,
+    )
+
+
+def describe_idle(source: Source, node_url: str, seconds: float) -> str:
     with running(source.arguments[:2], node_url, ROOT) as process:
         line = process.stderr.readline()
         assert "relaying from" in line, line
-        relay_s, server_s = process_cpu_s(process.pid), source.server_cpu_s()
-        time.sleep(seconds)
-        relay_share = (process_cpu_s(process.pid) - relay_s) / seconds
-        server_share = (source.server_cpu_s() - server_s) / seconds
-    return f"the relay uses {relay_share:.1%} of a core, and the server {server_share:.1%}"
+        idle = measure_idle(source, process.pid, seconds)
+    return (
+        f"the relay uses {idle.relay_share:.1%} of a core, and the server {idle.server_share:.1%}"
+    )
 
 
 def compare(ours: Sequence[Drain], theirs: Sequence[Drain]) -> str:
@@ -185,7 +202,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         for name in options.sources:
             source = open_source(name, directory, url, stack)
             if source.server_pid:
-                print(f"idle on {name}: {measure_idle(source, url, options.idle_seconds)}")
+                print(f"idle on {name}: {describe_idle(source, url, options.idle_seconds)}")
             turns[name] = partial(drain, source, options.rows, url, ROOT)
             if options.before and name != "mysql":
                 turns[f"{name} before"] = partial(drain, source, options.rows, url, options.before)
