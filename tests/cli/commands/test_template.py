@@ -66,7 +66,8 @@ def test_backup_of_an_instance_starts_after_its_node_and_runs_this_installation(
     monkeypatch.setattr("sysconfig.get_path", lambda name: "/var/lib/replog-tools")
     text = template("replog-backup.service", "--instance", "audit").stdout
     assert "\nAfter=network-online.target replog@audit.service\n" in text
-    assert "\nExecStart=/var/lib/replog-tools/replog backup /var/lib/replog-backup@audit " in text
+    assert "\nExecStart=/var/lib/replog-tools/replog backup ${DIRECTORY} " in text
+    assert "\nEnvironment=DIRECTORY=/var/lib/replog-backup@audit\n" in text
 
 
 @pytest.mark.parametrize("instance", ["", "a@b", "../a", "a b", "a.timer", "%i", "a\n", "a" * 33])

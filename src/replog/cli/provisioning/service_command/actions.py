@@ -51,7 +51,7 @@ def add(plan: ServicePlan, *, replace: bool) -> None:
 
     with ServiceChange(on_undone=token.discard_new) as change:
         login = token.provide(plan.roles)
-        if not login and not differences and _is_working(service):
+        if not (login or differences or replace) and _is_working(service):
             print_note(f"{service.unit} is already running, and nothing has changed")
             return
         for path, text in service.render_units().items():

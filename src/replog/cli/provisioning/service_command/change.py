@@ -95,7 +95,10 @@ class ServiceChange:
     def restart(self, service: ClientService) -> None:
         """Fail unless the service then works. The caller may enable it afterwards."""
         systemd.systemctl("daemon-reload")
-        self._states_before_restart[service] = systemd.read_state(service.enabled_unit)
+        before = systemd.read_state(service.enabled_unit)
+        self._states_before_restart[service] = before
+        if not before.is_stopped:  # A consumer's command may take minutes to finish.
+            print_note(f"stopping {service.enabled_unit}")
         systemd.stop(service)
         systemd.start(service)
 

@@ -19,13 +19,13 @@ from urllib.parse import unquote
 from typer.core import TyperCommand
 
 from replog.cli.backups.backup_location import is_bucket, parse_location
-from replog.cli.output import ExitCode, fail
+from replog.cli.output import ExitCode, fail, print_note
 from replog.cli.provisioning import service as machine
 from replog.cli.provisioning.service_command import environment_file, layout
 from replog.cli.provisioning.service_command.layout import ClientService, ServiceKind
 from replog.cli.reading.selection import parse_topic_filter
 from replog.cli.terminal import find_secrets
-from replog.core.text import printable
+from replog.core.text import printable, url_credentials
 from replog.storage.mounts import require_mounted
 
 HIDDEN_DIRECTORIES: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108
@@ -175,6 +175,10 @@ def _plan_directory_backup(given: _CommandWords, instance: str | None) -> Servic
         fail(f"leave out {others[0]}: a timer backs up to a directory every minute", ExitCode.USAGE)
     service = ClientService(ServiceKind.DIRECTORY, "backup", instance)
     directory = os.path.normpath(parse_location(given.arguments[0]))
+    node = machine.node_paths(instance)
+    for reserved in (node.data, node.secrets):
+        if Path(directory).resolve().is_relative_to(reserved.resolve()):
+            fail(f"{reserved} belongs to the node: choose another directory", ExitCode.USAGE)
     require_mounted(directory)  # In the sandbox, every writable directory looks mounted.
     if directory == service.default_variables()["DIRECTORY"]:
         drop_in = _render_drop_in(None, [])
@@ -233,8 +237,10 @@ def _plan_consumer(given: _CommandWords, options: ServiceOptions) -> ServicePlan
 
 
 def _check_webhook(url: str, headers: list[str]) -> None:
-    if find_secrets([url], {}) or any(_SECRET_HEADER.match(header.strip()) for header in headers):
+    if url_credentials(url) or any(_SECRET_HEADER.match(header.strip()) for header in headers):
         _refuse_secret("put the credential in a file, and use --header @FILE")
+    if find_secrets([url], {}):  # Some receivers accept a token only there.
+        print_note("warning: other users of this machine can see the secret in the URL")
     for header in headers:
         if header.startswith("@"):
             _check_visible(header[1:])

@@ -42,8 +42,9 @@ class _CallerRights:
 
 
 @dataclass(frozen=True, slots=True)
-class _ConsumerOwner:
+class _ExistingConsumer:
     consumer: str
+    failed: dict[int, str]
     owner: str | None = None
 
 
@@ -81,15 +82,18 @@ class ServiceToken:
         """Return the variables for a token with these roles, or nothing if the old one will do."""
         if not self._is_administrator:
             return self._take_given(roles)
-        if self._service.kind is ServiceKind.CONSUMER and self._has_other_owner():
+        consumer = self._fetch_consumer()
+        if consumer is not None and consumer.owner not in {None, self._name}:
             roles = "consume,read"  # A token with a prefix can use only its own consumers.
+        # The consumer still attempts its failed entries, which may be of its former topics.
+        has_failed_entries = consumer is not None and bool(consumer.failed)
         old = self._old
-        if old is not None and not old.revoked and not old.expired:
-            rights = parse_roles(old.roles)
-            # A user's own token may have further roles, for example because the command appends.
-            if rights == parse_roles(roles) or (not self._is_own and _covers(rights, roles)):
-                return {}
-        return self._create({"name": self._name, "roles": roles})
+        if old is not None and self._is_old_valid and _covers(parse_roles(old.roles), roles):
+            may_narrow = self._is_own and not has_failed_entries
+            if not (may_narrow and _differ_only_in_reading(old.roles, roles)):
+                # Only the response with a new token names the nodes.
+                return {} if self._stored.get("REPLOG_URL") else self._create(old.roles)
+        return self._create("consume,read" if has_failed_entries else roles)
 
     def renew(self) -> Changes:
         """Return the variables for a token with the old one's name, roles and lifetime."""
@@ -105,11 +109,7 @@ class ServiceToken:
                 "the service's `replog service add` command",
                 ExitCode.NOT_FOUND,
             )
-        request = {"name": old.name, "roles": old.roles}
-        if old.expires and old.created:
-            lifetime = datetime.fromisoformat(old.expires) - datetime.fromisoformat(old.created)
-            request["expires"] = f"{lifetime.total_seconds():.0f}s"
-        return self._create(request)
+        return self._create(old.roles)
 
     def discard_new(self) -> None:
         """Revoke the token of a change that was undone."""
@@ -121,8 +121,7 @@ class ServiceToken:
 
     def retire_old(self) -> bool:
         """Revoke the old token, unless another program may use it. Return whether it is invalid."""
-        is_invalid = self._old is None or self._old.revoked or self._old.expired
-        if not self._old_token or (self._is_administrator and is_invalid):
+        if not self._old_token or (self._is_administrator and not self._is_old_valid):
             return True
         old_id = token_id(self._old_token)
         if self._is_administrator and self._is_own and not self._is_copied():
@@ -136,6 +135,10 @@ class ServiceToken:
     @property
     def _is_administrator(self) -> bool:
         return Right.ADMIN in self._rights
+
+    @property
+    def _is_old_valid(self) -> bool:
+        return self._old is not None and not self._old.revoked and not self._old.expired
 
     @property
     def _is_own(self) -> bool:
@@ -185,11 +188,12 @@ class ServiceToken:
         by_id = {row.id: row for row in decode_report(response, TokenListReport).tokens}
         return by_id.get(token_id(self._old_token))
 
-    def _has_other_owner(self) -> bool:
+    def _fetch_consumer(self) -> _ExistingConsumer | None:
+        if self._service.kind is not ServiceKind.CONSUMER:
+            return None
         with self._endpoints.connect() as node:
-            rows = node.with_failover(lambda: node.fetch("/consumers", list[_ConsumerOwner]))
-        owners = {row.consumer: row.owner for row in rows}
-        return owners.get(self._service.name) not in {None, self._name}
+            rows = node.with_failover(lambda: node.fetch("/consumers", list[_ExistingConsumer]))
+        return next((row for row in rows if row.consumer == self._service.name), None)
 
     def _take_given(self, roles: str) -> Changes:
         if not _covers(self._rights, roles):
@@ -205,7 +209,12 @@ class ServiceToken:
             "REPLOG_CA": portable_ca(ca) if ca else None,
         }
 
-    def _create(self, request: dict[str, str]) -> Changes:
+    def _create(self, roles: str) -> Changes:
+        request = {"name": self._name, "roles": roles}
+        old = self._old
+        if old is not None and old.expires and old.created:
+            lifetime = datetime.fromisoformat(old.expires) - datetime.fromisoformat(old.created)
+            request["expires"] = f"{lifetime.total_seconds():.0f}s"
         with self._endpoints.connect() as node:
             if self._endpoints.wants_failover:
                 wait_for_first_membership(node)
@@ -213,7 +222,7 @@ class ServiceToken:
         created = decode_report(response, CreatedTokenReport)
         self._created_id = token_id(created.token)
         expiry = f", which expires at {created.expires}" if created.expires else ""
-        print_note(f"created the token {request['name']} with the roles {request['roles']}{expiry}")
+        print_note(f"created the token {self._name} with the roles {roles}{expiry}")
         stored_urls = self._stored.get("REPLOG_URL")
         if self._endpoints.config is None:
             login = self._login(self._given["REPLOG_URL"], created.token)
@@ -241,6 +250,12 @@ class ServiceToken:
 
 def _overlap(variable: str, urls: list[str]) -> bool:
     return not set(Endpoints(variable).urls).isdisjoint(urls)
+
+
+def _differ_only_in_reading(old_roles: str, new_roles: str) -> bool:
+    """Any other difference is the user's choice, for example because the command appends."""
+    difference = set(old_roles.split(",")) ^ set(new_roles.split(","))
+    return {role.partition(":")[0] for role in difference} == {Right.READ}
 
 
 def _covers(rights: Rights, roles: str) -> bool:
