@@ -64,7 +64,11 @@ def mistakes(text: str) -> Iterator[str]:
                 yield f"{match[0].strip()}: unknown command"
             continue
         words = re.sub(r"'[^']*'|\"[^\"]*\"", VALUE, match["arguments"]).partition(". ")[0].split()
-        options = {"--help", *(name for one in command.params for name in one.opts)}
+        parameters = list(command.params)
+        if command.name == "service" and words[:1] == ["add"]:
+            for wrapped in COMMAND.commands.keys() & words[1:2]:
+                parameters += COMMAND.commands[wrapped].params
+        options = {"--help", *(name for parameter in parameters for name in parameter.opts)}
         for word in words:
             option = re.match(r"--[a-z][a-z-]*|-[a-z]\b", word)
             if option and option[0] not in options:
@@ -82,6 +86,7 @@ def mistakes(text: str) -> Iterator[str]:
         "run `replog repair`",
         "restore it with: replog restore --form URL DIR",
         "    replog members delete URL",
+        "    replog service add outbox URL --replace --post URL",
         *messages('f"see `replog get -z {entry_id}`"'),
         next(messages('node.suggest("get", form=1)')),
     ],

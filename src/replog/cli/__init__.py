@@ -4,6 +4,7 @@ main             the table of commands
 commands         one module for each command, or for a few related ones
 run              runs one node or a local cluster
 provisioning     the parts of `replog init`, `replog join` and `replog template`
+services         the parts of `replog service`
 appending        the parts of `replog append`
 importing        the parts of `replog import`
 diagnostics      the checks behind `replog doctor`

@@ -13,7 +13,7 @@ import pytest
 
 from replog.cli.provisioning import service
 from replog.cli.provisioning.node_files import NodePaths
-from replog.cli.provisioning.service_command import plan, systemd
+from replog.cli.services import plan, systemd
 from tests.support import units
 from tests.support.cluster import clean_environment
 from tests.support.launching import Process, launch

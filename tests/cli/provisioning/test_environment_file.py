@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from replog.cli.provisioning.service_command.environment_file import (
+from replog.cli.services.environment_file import (
     join_arguments,
     parse,
     with_changes,

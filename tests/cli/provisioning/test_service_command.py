@@ -20,10 +20,10 @@ import pytest
 
 from replog.cli.output import CommandError, ExitCode
 from replog.cli.provisioning import service
-from replog.cli.provisioning.service_command import change, layout, systemd
-from replog.cli.provisioning.service_command.token import token_id
 from replog.cli.provisioning.templates import render_template
 from replog.cli.run.supervised import ServiceStatus
+from replog.cli.services import change, layout, systemd
+from replog.cli.services.token import token_id
 from replog.testing import free_ports
 from tests.cli.provisioning.service_machine import ServiceMachine
 from tests.cli.runner import invoke

@@ -12,8 +12,8 @@ from typing import Final
 
 from replog.cli.output import ExitCode, fail, print_note
 from replog.cli.provisioning import service as machine
-from replog.cli.provisioning.service_command.layout import ClientService, ServiceKind
 from replog.cli.run.supervised import ServiceStatus
+from replog.cli.services.layout import ClientService, ServiceKind
 
 RUNTIME_DIRECTORY: Final = Path("/run")
 POLL_INTERVAL_S: Final = 0.25

@@ -11,8 +11,8 @@ from pathlib import Path
 from replog.cli.output import ExitCode, fail
 from replog.cli.provisioning import service as machine
 from replog.cli.provisioning.instances import instance_directory, instance_name
-from replog.cli.provisioning.service_command import environment_file
 from replog.cli.provisioning.templates import render_template
+from replog.cli.services import environment_file
 from replog.core.text import BACKUP_CONSUMER_PREFIX, CONSUMER_NAME_PATTERN
 
 

@@ -21,9 +21,9 @@ from typer.core import TyperCommand
 from replog.cli.backups.backup_location import is_bucket, parse_location
 from replog.cli.output import ExitCode, fail, print_note
 from replog.cli.provisioning import service as machine
-from replog.cli.provisioning.service_command import environment_file, layout
-from replog.cli.provisioning.service_command.layout import ClientService, ServiceKind
 from replog.cli.reading.selection import parse_topic_filter
+from replog.cli.services import environment_file, layout
+from replog.cli.services.layout import ClientService, ServiceKind
 from replog.cli.terminal import find_secrets
 from replog.core.text import printable, url_credentials
 from replog.storage.mounts import require_mounted

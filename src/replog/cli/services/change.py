@@ -12,9 +12,9 @@ from types import FrameType
 from typing import Self
 
 from replog.cli.output import CommandError, ExitCode, fail, print_note
-from replog.cli.provisioning.service_command import environment_file, systemd
-from replog.cli.provisioning.service_command.layout import ClientService
 from replog.cli.run.process import stop_signals
+from replog.cli.services import environment_file, systemd
+from replog.cli.services.layout import ClientService
 from replog.credentials.files import temporary_name, write_secret
 
 
