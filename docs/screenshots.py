@@ -143,12 +143,12 @@ def picture_consumers(page: Page, url: str) -> None:
         client.set_consumer("monthly-report", 1201)
         start = partial(pool.submit, client.consume, if_new=1800, stop=stop)
         start("search-index", refuse(ValueError()))
-        start("mailer", refuse(ValueError("the address has no domain"), 1843), tries=1)
+        start("mailer", refuse(ConnectionError("the mail server is down"), 1843, 1858), tries=1)
         start("warehouse", refuse(TimeoutError("no response within 30 s"), 1931), tries=None)
         start("crm", refuse(LookupError("unknown customer"), 1876), order_per_topic=True)
         try:
             page.goto(f"{url}/console#consumers")
-            expect(page.locator(".age", has_text="stored")).to_have_count(3, timeout=30_000)
+            expect(page.locator(".age", has_text="stored")).to_have_count(4, timeout=30_000)
             expect(page.locator(".consumer", has_text="no lag")).to_have_count(3, timeout=30_000)
             expect(page.locator(".backup")).to_contain_text("ago")
             picture(page, "console-consumers")
@@ -176,7 +176,7 @@ def main(port: int) -> None:
         recent = ShopLog(entries=2000, segments=2, age=timedelta(days=1), end=end)
         recent.write(*(Path(data_dir, "recent", name) for name in NODES))
         with cluster(port, f"{data_dir}/recent") as url:
-            page = browser.new_page(viewport=SIZE | {"height": 680}, color_scheme="light")
+            page = browser.new_page(viewport=SIZE | {"height": 750}, color_scheme="light")
             picture_consumers(page, url)
             page.close()
         with cluster(port, data_dir, "--fresh", "--failover", "new") as url:

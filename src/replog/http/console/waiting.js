@@ -9,18 +9,21 @@ export const FAILED_ENTRIES_MAX = 100
 /** Return the id that an entry with this error waits for, or null if it has itself failed. */
 export const parseWaiting = error => Number(WAITING_PATTERN.exec(error)?.[2]) || null
 
+/** Return the ids in a consumer's `failed`, oldest first. */
+export const failedIds = failed =>
+  Object.keys(failed)
+    .map(Number)
+    .sort((a, b) => a - b)
+
 /**
  * Divide a consumer's `failed` into groups of `{ id, error, waitingIds }`, oldest first.
  *
  * `id` is attempted next. Its error can still name an entry that has left the list.
  */
 export function groupFailed(failed) {
-  const ids = Object.keys(failed)
-    .map(Number)
-    .sort((a, b) => a - b)
   const roots = new Map()
   const groups = new Map()
-  for (const id of ids) {
+  for (const id of failedIds(failed)) {
     const namedId = parseWaiting(failed[id])
     const root = namedId ? (roots.get(namedId) ?? namedId) : id
     roots.set(id, root)

@@ -1,4 +1,4 @@
-"""The console and the client read the errors of waiting entries alike."""
+"""The console and the client read the errors of waiting and blocking entries alike."""
 
 import json
 import random
@@ -6,6 +6,12 @@ import shutil
 import subprocess
 from importlib.resources import files
 
+from replog.client.consumer.checkpoint_table import update_statement
+from replog.client.consumer.own_checkpoint import (
+    OwnCheckpoint,
+    describe_own_checkpoint,
+    parse_own_checkpoint,
+)
 from replog.client.consumer.waiting import (
     LIST_FULL_PREFIX,
     describe_waiting,
@@ -19,6 +25,7 @@ pytestmark = needs("node")
 
 SCRIPT = """
 import { readFileSync } from 'node:fs'
+import * as checkpoint from './checkpoint.mjs'
 import * as waiting from './waiting.mjs'
 console.log(JSON.stringify(JSON.parse(readFileSync(0, 'utf8')).map(input => %s)))
 """
@@ -26,7 +33,8 @@ console.log(JSON.stringify(JSON.parse(readFileSync(0, 'utf8')).map(input => %s))
 
 def evaluate(directory, expression, inputs):
     """Return the value of a JavaScript expression for each `input`."""
-    shutil.copy(files("replog.http") / "console" / "waiting.js", directory / "waiting.mjs")
+    for name in ("checkpoint", "waiting"):
+        shutil.copy(files("replog.http") / "console" / f"{name}.js", directory / f"{name}.mjs")
     (directory / "main.mjs").write_text(SCRIPT % expression)
     command = ["node", directory / "main.mjs"]
     return json.loads(subprocess.check_output(command, input=json.dumps(inputs), text=True))
@@ -61,3 +69,27 @@ def test_same_entries_form_a_group(tmp_path):
 
 def test_limit_of_the_list_is_that_of_the_nodes(tmp_path):
     assert evaluate(tmp_path, "waiting.FAILED_ENTRIES_MAX", [None]) == [FAILED_ENTRIES_MAX]
+
+
+ROW_VALUES = ("", "41", "000000000000041-1f3a9c2b")
+
+
+def test_same_errors_report_an_own_checkpoint(tmp_path):
+    errors = [
+        before + describe_own_checkpoint(value, error)
+        for before in ("", "ValueError: ", "\n")
+        for value in (None, *ROW_VALUES, "1" * 25, "4'1", "41\n", "٣", "A")
+        for error in ("", "KeyError: 'a'; b\nc", "own checkpoint; x")
+    ]
+    expected = list(map(parse_own_checkpoint, errors))
+    assert {report.row_value for report in expected if report} == {None, *ROW_VALUES}
+    parsed = evaluate(tmp_path, "checkpoint.parseOwnCheckpoint(input)", errors)
+    reports = [report and OwnCheckpoint(report["rowValue"], report["error"]) for report in parsed]
+    assert reports == expected
+
+
+def test_same_statement_skips_an_entry(tmp_path):
+    expected = [update_statement("stock", old=value, new="1042") + ";" for value in ROW_VALUES]
+    assert (
+        evaluate(tmp_path, "checkpoint.skipStatement('stock', 1042, input)", ROW_VALUES) == expected
+    )
