@@ -80,6 +80,17 @@ def test_backlog_arrives_in_order_at_nearly_the_rate_of_a_shared_limit(world, wo
         assert ids == sorted(set(ids))
 
 
+def test_topic_that_catches_up_ends_the_backoff_of_another(world):
+    fill_topics(world, "early", 1)
+    receiver = LimitedReceiver(world, allowance=0, window_s=1)
+    start(receiver)
+    world.run_until(lambda: receiver.pauses(1) == [1, 2, 4])
+    fill_topics(world, "late", 1)
+    world.run_until(lambda: 2 in receiver.ids)
+    receiver.allowance = 5
+    assert receiver.seconds_until_accepted(2) < 3
+
+
 def test_separate_limits_add_up(world):
     fill_topics(world, "customer", 6, 5)
     receiver = LimitedReceiver(world, 1, window_s=5, is_shared=False)
