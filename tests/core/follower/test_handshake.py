@@ -141,6 +141,13 @@ def test_only_damage_withdraws_committed_entries_at_the_start(is_damaged) -> Non
     assert node.boot().core.state.has_withdrawn_entries is is_damaged
 
 
+def test_truncation_of_a_corrupt_tail_withdraws_its_visible_entries() -> None:
+    node = LoneNode().boot().follow()
+    node.find_damage(2, None)
+    assert do.MakeVisible(1) in node.deliver(ev.LogTruncated(node.disk.log[1].head, 9))
+    assert node.core.state.has_withdrawn_entries
+
+
 # --- heartbeats and late results --------------------------------------------------------------
 
 
@@ -153,6 +160,13 @@ def test_follower_applies_the_log_start_of_its_leader_once_their_logs_match() ->
     effects = node.receive("c", *(Heartbeat(2, log_start_id=one, is_voter=True) for one in (3, 2)))
     assert effects == [do.Trim(3), do.Trim(2)]
     assert (node.core.state.retention.first_id, node.core.state.is_confirmed_voter) == (3, True)
+
+
+def test_new_leader_must_confirm_again_that_the_follower_votes() -> None:
+    node = LoneNode().boot().follow()
+    node.receive("a", Heartbeat(1, is_voter=True))
+    assert node.core.state.is_confirmed_voter
+    assert not node.follow("c", 2).core.state.is_confirmed_voter
 
 
 def test_only_a_confirmed_leader_of_the_current_epoch_makes_a_follower_fresh() -> None:

@@ -88,6 +88,13 @@ def test_read_on_the_leader_waits_for_its_min_id() -> None:
     assert [(a.request, a.is_fresh_enough) for a in given] == [(99, False)]
 
 
+def test_stopping_follower_responds_to_a_waiting_read_only_once() -> None:
+    follower = streaming_follower(1, committed=1)
+    follower.step(ReadRequested(ONE, min_id=EntryId(9)))
+    assert len(read_responses(follower.step(ev.StopRequested()))) == 1
+    assert not read_responses(follower.step(ev.Ticked(Tick(600))))
+
+
 # --- linearizable reads -----------------------------------------------------------------------
 
 

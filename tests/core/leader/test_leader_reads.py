@@ -14,6 +14,7 @@ from replog.core.messages import (
     LogReport,
     ReadIndexRequest,
     ReadIndexResponse,
+    Welcome,
 )
 from replog.core.types import GENESIS
 from tests.core.harness.lone_node import Effects, LoneNode, single_voter
@@ -102,6 +103,15 @@ def test_single_voter_gives_no_read_index_until_it_has_recovered_its_lost_tail()
         ]
 
 
+def test_commit_index_of_a_single_voter_is_provisional_only_during_its_recovery() -> None:
+    node = single_voter(disk={"has_lost_tail": True}, is_fixed=True)
+    assert node.history.of(Welcome)[-1].is_commit_provisional
+    node.report("ac")
+    node.deliver(ev.LinkClosed("to a", "gone"))
+    [welcome] = node.connect("a").of(Welcome)
+    assert not welcome.is_commit_provisional
+
+
 def test_leader_has_no_lag_after_a_take_over() -> None:
     node = LoneNode().boot(takes_over=True)
     node.tick(10)
@@ -137,6 +147,8 @@ def test_read_index_waits_for_the_first_commit_of_the_epoch() -> None:
     assert node.reply("c", ReadIndexRequest(2, 1)) == []
     node.report("a")
     assert node.confirm("a").of(ReadIndexResponse) == [ReadIndexResponse(2, 1, 2)]
+    node.tick()
+    assert not node.confirm("a").of(ReadIndexResponse), "the request gets only one response"
 
 
 @pytest.mark.parametrize(
