@@ -195,7 +195,8 @@ def test_instance_backs_up_to_a_directory_with_its_own_files(bare_machine, joine
     assert run().stdout.splitlines()[-1].split()[:2] == ["replog-backup@audit.timer", "scheduled"]
     assert not list(bare_machine.etc.iterdir())
     run("remove", "backup", code=ExitCode.NOT_FOUND)
-    run("remove", "backup", "--instance", "audit")
+    removed = run("remove", "backup", "--instance", "audit")
+    assert str(etc / "node.toml") in removed.stderr.partition("consumers delete")[2]
     assert not list(bare_machine.units.glob("replog*"))
 
 
@@ -341,6 +342,21 @@ def test_failed_trial_or_start_leaves_nothing(machine, joined, relay, busy_port)
         assert machine.files() == files
         assert valid_tokens(joined) == tokens
         assert not machine.processes
+
+
+def test_timer_is_not_started_unless_the_first_backup_works(machine, joined, monkeypatch):
+    calls = []
+
+    def record(*words):
+        calls.append(words)
+        return machine.run(*words)
+
+    monkeypatch.setattr(service, "run", record)
+    files = machine.files()
+    locked = joined.node["c"].data
+    assert "is running in" in run("add", "backup", locked, code=ExitCode.ENVIRONMENT).stderr
+    assert ("systemctl", "start", "replog-backup.timer") not in calls
+    assert machine.files() == files
 
 
 def test_failed_changes_leave_the_old_service_working(

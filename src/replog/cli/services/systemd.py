@@ -113,7 +113,11 @@ def run_trial(service: ClientService, environment: str, drop_in: str) -> None:
     program = program.replace("%%", "%")
     arguments = [word.replace("%i", service.name) for word in arguments]
     settings = [line for line in service_settings(unit) if not line.startswith(_NOT_FOR_TRIAL)]
-    settings += service_settings(drop_in)
+    for override in service_settings(drop_in):
+        if override.endswith("="):  # systemd-run does not reset every list as a drop-in does.
+            settings = [line for line in settings if not line.startswith(override)]
+        else:
+            settings.append(override)
     settings += ["Type=oneshot", f"TimeoutStartSec={machine.START_TIMEOUT_S:g}"]
     # Every user can read a unit's properties, but only root can enter this directory.
     with tempfile.TemporaryDirectory(dir=RUNTIME_DIRECTORY, prefix="replog-") as directory:
@@ -146,9 +150,10 @@ def start(service: ClientService) -> None:
     """Start a stopped service, print its first messages, and fail unless it works."""
     print_note(f"starting {service.enabled_unit} with the settings in {service.settings_file}")
     since = f"--since=@{time.time():.6f}"
-    systemctl("start", service.enabled_unit)
     if service.kind is ServiceKind.DIRECTORY:
         systemctl("start", "--no-block", service.unit)
+    else:
+        systemctl("start", service.unit)
     try:
         outcome = _wait_until_working(service)
     finally:
@@ -156,6 +161,9 @@ def start(service: ClientService) -> None:
         journal = machine.run("journalctl", *options, f"_SYSTEMD_UNIT={service.unit}")
         for line in journal.stdout.splitlines():
             print_note(f"  {line}")
+    if service.kind is ServiceKind.DIRECTORY:
+        # The timer comes last, because its next run would hide that the first one has failed.
+        systemctl("start", service.enabled_unit)
     print_note(f"{service.unit} {outcome}")
 
 
