@@ -462,6 +462,13 @@ def test_list_and_differences_hide_credentials(bare_machine, webhook, name):
         assert "hunter2" not in result.output
 
 
+@pytest.mark.parametrize(("login", "shown"), [("app", "app"), ("app:hunter2", "USER:PASSWORD")])
+def test_list_hides_a_database_login_only_if_it_has_a_password(bare_machine, login, shown):
+    (bare_machine.etc / "outbox.env").write_text(f"DATABASE_URL=mysql://{login}@db:3306/shop\n")
+    bare_machine.run("systemctl", "enable", RELAY_UNIT)
+    assert f"outbox mysql://{shown}@db:3306/shop" in run().stdout
+
+
 @pytest.mark.parametrize("setting", ["User=shop", "ExecStart=/bin/other"])
 def test_edit_that_would_override_the_arguments_is_refused(bare_machine, webhook, setting):
     override = bare_machine.units / "replog-consumer@.service.d/override.conf"

@@ -123,8 +123,11 @@ def mask_secrets(arguments: str) -> str:
         return f"--header '{name[0]} ***'" if name else match[0]
 
     arguments = re.sub(r"""--header[ =]+('[^']*'|"[^"]*"|\S+)""", mask_header, arguments)
-    for secret, mask in find_secrets(re.findall(r"\w+://\S+", arguments), {}).items():
-        arguments = arguments.replace(secret, mask)
+    for url in re.findall(r"\w+://\S+", arguments):
+        # The user in a webhook's URL may be an API key, but a database's user is no secret.
+        if url.lower().startswith("http") or _PASSWORD_IN_URL.search(url):
+            for secret, mask in find_secrets([url], {}).items():
+                arguments = arguments.replace(secret, mask)
     return printable(arguments)
 
 
