@@ -2,7 +2,7 @@
 
 `apt-get` does nothing, because the packages are already installed. `git clone` copies this
 checkout, and creates a virtual environment with its packages. `systemctl` starts and stops the
-command of a unit file.
+command of a unit file, and `systemd-run` runs one to its end. `journalctl` prints its output.
 """
 
 from __future__ import annotations
@@ -15,14 +15,23 @@ import sys
 import sysconfig
 import time
 import venv
+from contextlib import closing
 from pathlib import Path
 
-from tests.support.units import Unit, run_systemctl
+from tests.support.units import (
+    StatusSocket,
+    Unit,
+    format_state,
+    record_enablement,
+    run_systemctl,
+    write_transient_unit,
+)
 
 CHECKOUT = Path("/opt/host/checkout")
 PACKAGES = Path("/opt/host/packages")
 UNITS = (Path("/etc/systemd/system"), Path("/lib/systemd/system"))
 PIDS = Path("/etc/pids")
+WORKING = "working"
 
 
 def git(*arguments: str) -> None:
@@ -41,41 +50,85 @@ def git(*arguments: str) -> None:
 
 
 def systemctl(*arguments: str) -> None:
-    sys.exit(run_systemctl(arguments, start=start, stop=stop))
+    record_enablement(UNITS[0], arguments)
+    match arguments:
+        case ("show", _, unit) if is_running(unit):
+            sys.stdout.write(format_state(UNITS[0] / unit, "active", WORKING))
+        case ("show", _, unit):
+            sys.stdout.write(format_state(UNITS[0] / unit, "inactive", ""))
+        case _:
+            sys.exit(run_systemctl(arguments, start=start, stop=stop))
+
+
+def systemd_run(*arguments: str) -> None:
+    path = Path("/etc/transient.service")
+    write_transient_unit(path, arguments)
+    unit = Unit(path)
+    output = Path(unit.setting("StandardOutput").removeprefix("file:"))
+    sys.exit(launch(unit, output).wait())
+
+
+def journalctl(*arguments: str) -> None:
+    sys.stdout.write(journal(arguments[-1].removeprefix("_SYSTEMD_UNIT=")).read_text())
+
+
+def journal(service: str) -> Path:
+    return Path("/var/lib", f"{service}.log")
+
+
+def launch(unit: Unit, output: Path, **variables: str) -> subprocess.Popen[bytes]:
+    unit.create_state_directories()
+    environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"} | unit.environment() | variables
+    command = unit.command(environment)
+    with output.open("ab") as log:
+        return subprocess.Popen(
+            command, env=environment, cwd="/", stdout=log, stderr=log, start_new_session=True
+        )
 
 
 def start(name: str) -> int:
+    """Wait for a service that reports its status, because no process stays to receive it later."""
     service = name.replace(".timer", ".service")  # A timer runs its service at once.
     [unit] = [Unit(path / service) for path in UNITS if (path / service).exists()]
-    unit.create_state_directories()
-    environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"} | unit.environment()
-    command = unit.command(environment)
-    with Path("/var/lib", f"{service}.log").open("ab") as log:
-        process = subprocess.Popen(
-            command, env=environment, cwd="/", stdout=log, stderr=log, start_new_session=True
-        )
     if unit.is_oneshot:
-        return process.wait()
+        return launch(unit, journal(service)).wait()
+    if unit.setting("NotifyAccess"):
+        with closing(StatusSocket()) as status:
+            process = launch(unit, journal(service), NOTIFY_SOCKET=status.address)
+            while process.poll() is None and status.latest() != WORKING:
+                time.sleep(0.05)
+    else:
+        process = launch(unit, journal(service))
     PIDS.mkdir(exist_ok=True)
     (PIDS / service).write_text(str(process.pid))
     return 0
 
 
+def is_running(unit: str) -> bool:
+    try:
+        stat = Path("/proc", (PIDS / unit).read_text(), "stat").read_text()
+    except FileNotFoundError:
+        return False
+    return stat.rpartition(")")[2].split()[0] != "Z"  # No init is here to reap it.
+
+
 def stop(unit: str) -> None:
-    file = PIDS / unit
-    if not file.exists():
-        return
-    pid = int(file.read_text())
-    os.kill(pid, signal.SIGTERM)
-    stat_file = Path(f"/proc/{pid}/stat")
-    while stat_file.read_text().rpartition(")")[2].split()[0] != "Z":  # no init is here to reap it
+    if is_running(unit):
+        os.kill(int((PIDS / unit).read_text()), signal.SIGTERM)
+    while is_running(unit):
         time.sleep(0.05)
 
 
 def main() -> None:
     name, *arguments = sys.argv[1:]
+    programs = {
+        "git": git,
+        "journalctl": journalctl,
+        "systemctl": systemctl,
+        "systemd-run": systemd_run,
+    }
     if name != "apt-get":
-        {"git": git, "systemctl": systemctl}[name](*arguments)
+        programs[name](*arguments)
 
 
 if __name__ == "__main__":

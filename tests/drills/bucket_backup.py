@@ -1,13 +1,11 @@
 """The backup to a bucket, as the deployment guide sets it up."""
 
 import os
-import re
 from unittest.mock import patch
 
 from replog.backup.bucket import Bucket
 from replog.testing import free_ports
 from tests.drills.programs import Program
-from tests.support.launching import ROOT
 from tests.support.seaweedfs import ACCESS_KEY, SECRET_KEY, s3_environment
 from tests.support.units import read_environment
 
@@ -44,18 +42,19 @@ class BucketBackup(Program):
         return read_environment(self._saved_settings)["BUCKET_URL"]
 
     def install(self):
-        is_first = not self._saved_settings.exists()
-        if is_first:
+        """Install the service. The second time, the log has been restored on new machines."""
+        if self._saved_settings.exists():
+            self._system.ledger.archives.append(self.location)
+            prefix = f"{self.location}-next"
+            recovery = self._system.procedure("recovery.md", "Bring back the services")
+            recovery.run(1, a=self.machine, FILE="bucket.env")
+        else:
             self._upload_history()
-        command = re.search("ExecStart=.*", (ROOT / "src/replog/deploy" / SERVICE).read_text())[0]
-        drop_ins = self.machine.path(f"/etc/systemd/system/{SERVICE}.d")
-        drop_ins.mkdir()
-        (drop_ins / "drill.conf").write_text(
-            f"Environment=METRICS_PORT={free_ports(1)[0]}\n{command} --every 0.5\n"
-        )
+            prefix = FIRST_PREFIX
+        arguments = [prefix, "--every", "0.5", "--metrics-port", *free_ports(1)]
         values = {"ENDPOINT": self._endpoint, "KEY": ACCESS_KEY, "SECRET": SECRET_KEY}
         steps = self._system.procedure("deploy.md", "5. Start the backup on `a`")
-        steps.run(1, on=self.machine, BUCKET=FIRST_PREFIX if is_first else self.location, **values)
+        steps.run(1, on=self.machine, BUCKET=arguments, **values)
         self._saved_settings.write_text(self.machine.path("/etc/replog/bucket.env").read_text())
 
     def _upload_history(self):

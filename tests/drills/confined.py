@@ -26,5 +26,17 @@ def main() -> None:
     service.UNIT = Path(f"{root}{service.UNIT}")
     service.USER = pwd.getpwuid(os.getuid()).pw_name
     service.check_machine = lambda address: None  # It requires root and an installation in /opt.
+    if sys.argv[1:2] == ["service"]:
+        _confine_service_command(root)
     os.environ[patched.VARIABLE] = f"small_segments {os.environ.get(patched.VARIABLE, '')}"
     patched.main()
+
+
+def _confine_service_command(root: str) -> None:
+    # Older releases also run this module, and lack the package.
+    from replog.cli.provisioning.service_command import plan, systemd  # noqa: PLC0415
+
+    service.check_systemd = lambda: None
+    plan.HIDDEN_DIRECTORIES = (f"{root}/root",)  # The whole machine is in a temporary directory.
+    systemd.RUNTIME_DIRECTORY = Path(root, "run")
+    systemd.SETTLE_S = 0

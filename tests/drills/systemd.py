@@ -17,7 +17,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tests.drills.processes import ReplogProcess
-from tests.support.units import Unit, full_name, run_systemctl
+from tests.support.units import (
+    StatusSocket,
+    Unit,
+    format_state,
+    full_name,
+    record_enablement,
+    run_systemctl,
+    write_transient_unit,
+)
 
 if TYPE_CHECKING:
     from tests.drills.machines import Machine
@@ -62,11 +70,15 @@ class Systemd:
         self._lock = threading.RLock()
         self._environment: dict[str, str] = {}
         self._timers: dict[str, _Timer] = {}
+        self._status_sockets: dict[str, StatusSocket] = {}
+        self._stopped: set[str] = set()
+        self._directory = machine.path("/etc/systemd/system")
         self.runs: dict[str, list[Run]] = defaultdict(list)
         self.before_next_start: Callable[[], None] | None = None
 
     def systemctl(self, *arguments: str) -> int:
         """Perform a `systemctl` command, and return its exit status."""
+        record_enablement(self._directory, arguments)
         match arguments:
             case ("reload", unit):
                 self.runs[full_name(unit)][-1].process.send(signal.SIGHUP)
@@ -85,6 +97,30 @@ class Systemd:
             case _:
                 return run_systemctl(arguments, start=self._start, stop=self._stop)
         return 0
+
+    def show(self, unit: str) -> str:
+        """Return the output of `systemctl show`."""
+        with self._lock:
+            status = self._status_sockets[unit].latest() if unit in self._status_sockets else ""
+            return format_state(self._directory / unit, self._active_state(unit), status)
+
+    def _active_state(self, unit: str) -> str:
+        if unit in self._timers:
+            return "active"
+        if self.is_active(unit):
+            return "activating" if self._read_unit(unit).is_oneshot else "active"
+        runs = self.runs[unit]
+        if runs and runs[-1].process.status != 0 and unit not in self._stopped:
+            return "failed"
+        return "inactive"
+
+    def run_transient(self, *arguments: str) -> int:
+        """Perform a `systemd-run` command, and return its exit status."""
+        path = self._machine.root / "transient.service"
+        write_transient_unit(path, arguments)
+        unit = Unit(path, self._translate)
+        output = Path(unit.setting("StandardOutput").removeprefix("file:"))
+        return int(self._start_process(unit, output, {}).wait() != 0)
 
     def is_active(self, service: str) -> bool:
         runs = self.runs[service]
@@ -106,6 +142,9 @@ class Systemd:
         with self._lock:
             self._timers.clear()
             self._environment.clear()
+            self._stopped.update(self.runs)
+            for service in list(self._status_sockets):
+                self._forget_status(service)
             for runs in list(self.runs.values()):
                 if runs:
                     runs[-1].process.end(signal.SIGKILL)
@@ -126,6 +165,7 @@ class Systemd:
     def _stop(self, unit: str) -> None:
         with self._lock:
             self._timers.pop(unit, None)
+            self._stopped.add(unit)
             if self.is_active(unit):
                 self.runs[unit][-1].process.end(signal.SIGTERM)
 
@@ -146,18 +186,30 @@ class Systemd:
         if self.before_next_start is not None:
             self.before_next_start()
             self.before_next_start = None
-        unit.create_state_directories()
-        environment = self._environment | unit.environment()
-        program, *arguments = unit.command(environment)
-        assert program.endswith("bin/replog"), f"{service} does not run replog"
+        self._stopped.discard(service)
+        self._forget_status(service)
+        variables = {}
+        if unit.setting("NotifyAccess"):
+            self._status_sockets[service] = StatusSocket()
+            variables["NOTIFY_SOCKET"] = self._status_sockets[service].address
         started_at = time.monotonic()
-        process = self._machine.start_replog(arguments, environment, self.journal(service))
+        process = self._start_process(unit, self.journal(service), variables)
         self.runs[service].append(Run(started_at, process))
 
+    def _forget_status(self, service: str) -> None:
+        if service in self._status_sockets:
+            self._status_sockets.pop(service).close()
+
+    def _start_process(self, unit: Unit, output: Path, variables: dict[str, str]) -> ReplogProcess:
+        unit.create_state_directories()
+        environment = self._environment | unit.environment() | variables
+        program, *arguments = unit.command(environment)
+        assert program.endswith("bin/replog"), f"{program} is not replog"
+        return self._machine.start_replog(arguments, environment, output)
+
     def _read_unit(self, unit: str) -> Unit:
-        machine = self._machine
-        return Unit(
-            machine.path(f"/etc/systemd/system/{unit}"),
-            # A script that wrote a drop-in file has already translated its paths.
-            lambda text: machine.translate(text.replace(str(machine.root), "")),
-        )
+        return Unit(self._directory / unit, self._translate)
+
+    def _translate(self, text: str) -> str:
+        """A script that wrote a drop-in file has already translated its paths."""
+        return self._machine.translate(text.replace(str(self._machine.root), ""))

@@ -43,8 +43,6 @@ def test_replace_the_first_node_then_restore_then_erase_then_lose_everything(tmp
         newest = system.wait_working()
         recovery.replace_all_machines(system, system.backup.location)
         assert read_log(system.a.data)[newest.id] == newest.message
-        system.backup.wait_for_exit("belongs to the log .* start a new backup")
-        recovery.start_new_backup(system)
 
         master = system.master()
         master.crash_node()
