@@ -34,7 +34,7 @@ def main() -> None:
 
 def _confine_service_command(root: str) -> None:
     # Older releases also run this module, and lack the package.
-    from replog.cli.provisioning.service_command import plan, systemd  # noqa: PLC0415
+    from replog.cli.services import plan, systemd  # noqa: PLC0415
 
     service.check_systemd = lambda: None
     plan.HIDDEN_DIRECTORIES = (f"{root}/root",)  # The whole machine is in a temporary directory.
