@@ -54,7 +54,8 @@ def format_options(**options: object) -> str:
 
 
 def shell_command(name: str, /, *arguments: object, **options: object) -> str:
-    program, words = [program_name(), name], [*map(str, arguments)]
+    program = [program_name(), name]
+    words = list(map(str, arguments))
     if any(word.startswith("-") and word != "-" for word in words):
         return f"{shlex.join(program)}{format_options(**options)} -- {shlex.join(words)}"
     return shlex.join(program + words) + format_options(**options)

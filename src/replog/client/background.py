@@ -46,6 +46,7 @@ def call_later(loop: asyncio.AbstractEventLoop | None, delay_s: float, work: Wor
         loop.call_later(delay_s, start_task, work)
         return
     timer = threading.Timer(delay_s, lambda: run_blocking(work()))
-    timer.name, timer.daemon = "replog-cleanup", True
+    timer.name = "replog-cleanup"
+    timer.daemon = True
     with suppress(RuntimeError):  # No thread can start while the interpreter exits.
         timer.start()

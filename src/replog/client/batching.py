@@ -63,7 +63,8 @@ class BatchSize:
 
     def count_fitting(self, messages: Iterable[bytes]) -> int:
         """Return how many of the first encoded `messages` fit into a batch; at least one."""
-        count, bytes_left = 0, self.bytes_max
+        count = 0
+        bytes_left = self.bytes_max
         for message in islice(messages, self.entries_max):
             bytes_left -= len(message) + FRAMING_BYTES
             if bytes_left < 0:
@@ -319,12 +320,14 @@ class BatchQueue:
         A failure stops the queue, because later appends must not overtake the batch. If the batch
         was only too large, its appends stay queued for smaller ones.
         """
-        batch, self._in_flight = self._in_flight, None
+        batch = self._in_flight
+        self._in_flight = None
         if isinstance(outcome, ClientError):
             if batch is not None and not self._is_resending:
                 size = self._size.reduced(outcome, [append.message for append in batch.appends])
                 if size is not None:
-                    self._size, self._due_at = size, -inf
+                    self._size = size
+                    self._due_at = -inf
                     return
             if batch is not None and isinstance(outcome, InDoubtError):
                 outcome = batch.in_doubt_error(outcome.reason, outcome.__cause__)
@@ -337,7 +340,9 @@ class BatchQueue:
             self._failed_count += len(batch.appends) if batch else 0
         if batch is not None:
             for index, append in enumerate(batch.appends):
-                append.message, append.index, append.outcome = b"", index, outcome
+                append.message = b""
+                append.index = index
+                append.outcome = outcome
             del self._appends[: len(batch.appends)]
             self._released_bytes += batch.message_bytes + QUEUED_OVERHEAD_BYTES * len(batch.appends)
         self.has_stopped = self.failure is not None

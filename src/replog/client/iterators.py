@@ -120,7 +120,8 @@ class AsyncItems(AsyncGenerator[T, None]):
     def __init__(self, pages: AsyncGenerator[list[T], None]) -> None:
         self._buffer = _PageBuffer(pages)
         self._loading: asyncio.Task[None] | None = None
-        self._is_caller_waiting, self._wait_count = False, 0
+        self._is_caller_waiting = False
+        self._wait_count = 0
 
     async def __anext__(self) -> T:
         while (item := next(self._buffer.current[1], None)) is None:
@@ -130,17 +131,20 @@ class AsyncItems(AsyncGenerator[T, None]):
         return item
 
     async def _wait_for_page(self) -> None:
-        task, loop = self._loading, asyncio.get_running_loop()
+        task = self._loading
+        loop = asyncio.get_running_loop()
         if task is None or task.get_loop() is not loop:
             # A strong reference would keep an abandoned iterator from being finalized at once.
-            activity, context = WeakMethod(self._caller_activity), copy_context()
+            activity = WeakMethod(self._caller_activity)
+            context = copy_context()
             context.run(caller_activity.set, lambda: (method := activity()) and method())
             task = loop.create_task(self._buffer.load(), name="replog-page", context=context)
             self._loading = task
             # asyncio would otherwise log the error of an iteration that its caller has abandoned.
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
         try:
-            self._is_caller_waiting, self._wait_count = True, self._wait_count + 1
+            self._is_caller_waiting = True
+            self._wait_count = self._wait_count + 1
             await asyncio.wait({task})
         finally:
             self._is_caller_waiting = False

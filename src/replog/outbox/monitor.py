@@ -79,7 +79,8 @@ class RelayMonitor:
 
     def record_backlog(self, backlog: Backlog | None) -> None:
         if backlog is None:
-            self.backlog_rows, self._sightings = 0, ()
+            self.backlog_rows = 0
+            self._sightings = ()
             return
         sightings = [seen for seen in self._sightings if seen.last_id >= backlog.first_id]
         if not sightings or sightings[-1].last_id < backlog.last_id:

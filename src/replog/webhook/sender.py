@@ -90,7 +90,8 @@ def _parse_url(url: str) -> httpx2.URL:
 
 def _create_tls_context() -> ssl.SSLContext:
     """Return the context for https. Raises: ValueError, which names the variable at fault."""
-    ca_file, ca_directories = os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR")
+    ca_file = os.environ.get("SSL_CERT_FILE")
+    ca_directories = os.environ.get("SSL_CERT_DIR")
     # OpenSSL accepts a missing directory, and then rejects every certificate.
     is_missing = ca_directories and not any(map(os.path.isdir, ca_directories.split(os.pathsep)))
     if is_missing and not ca_file:

@@ -40,7 +40,8 @@ class _BufferedStream(httpcore2.AsyncNetworkStream):
         self._unsent += buffer
 
     async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        request, self._unsent = self._unsent, b""
+        request = self._unsent
+        self._unsent = b""
         # A server may respond and close before it has read the body. Its response still counts.
         with suppress(httpcore2.WriteError):
             await self._stream.write(request, timeout)

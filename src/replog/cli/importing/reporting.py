@@ -25,11 +25,16 @@ class ImportProgress:
 
     def __init__(self) -> None:
         self._line = ProgressLine()
-        self._step, self._first, self._done, self._started_at = "", 0, 0, 0.0
+        self._step = ""
+        self._first = 0
+        self._done = 0
+        self._started_at = 0.0
 
     def show(self, step: str, done: int, total: int) -> None:
         if step != self._step or done < self._done:
-            self._step, self._first, self._started_at = step, done, time.monotonic()
+            self._step = step
+            self._first = done
+            self._started_at = time.monotonic()
         self._done = done
         if done > self._first:
             left_s = (time.monotonic() - self._started_at) * (total - done) / (done - self._first)

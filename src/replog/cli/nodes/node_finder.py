@@ -47,7 +47,9 @@ class NodeFinder:
     """
 
     def __init__(self, endpoints: Endpoints, via_url: str, timeout_s: float) -> None:
-        self.endpoints, self._via_url, self._timeout_s = endpoints, via_url, timeout_s
+        self.endpoints = endpoints
+        self._via_url = via_url
+        self._timeout_s = timeout_s
         self.members = MemberList()
         with suppress(CommandError), endpoints.node(via_url, timeout_s) as node:
             self.members = node.fetch("/members", MemberList)
@@ -64,7 +66,8 @@ class NodeFinder:
         Raises:
             CommandError: the failure at the node's own URLs that says most about the node.
         """
-        member, errors = self.member(url), list[CommandError]()
+        member = self.member(url)
+        errors: list[CommandError] = []
         own_urls = dict.fromkeys([url, member.peer_url or url])
         for own_url in own_urls:
             try:

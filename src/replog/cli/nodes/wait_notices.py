@@ -77,9 +77,11 @@ def _print_wait_notices(
         if health is None:
             continue
         if health.status == "starting":
-            target_id, notice = None, MASTER_STARTING_NOTICE
+            target_id = None
+            notice = MASTER_STARTING_NOTICE
         elif target_id is None:
-            target_id, notice = health.last_id, None
+            target_id = health.last_id
+            notice = None
         else:
             notice = _wait_notice(node, health, target_id)
         if notice is None or notice.key == last_key:

@@ -40,7 +40,7 @@ class CsvFormatter:
 
     def __init__(self, columns: Sequence[str]) -> None:
         self._columns = columns
-        self._filled_columns = set[str]()
+        self._filled_columns: set[str] = set()
         self._has_truncated = False
 
     def header(self) -> str:
@@ -48,10 +48,11 @@ class CsvFormatter:
         return BYTE_ORDER_MARK + self._format_row(labels)
 
     def format_entry(self, entry: Entry) -> str:
-        message, fields = entry.message, []
+        message = entry.message
+        fields = []
         document = decode_document(message) if self._columns or "\\u" in message else []
         for path in self._columns:
-            if values := [*_values_under(document, path)]:
+            if values := list(_values_under(document, path)):
                 self._filled_columns.add(path)
             fields.append(_SURROGATE_PATTERN.sub("\ufffd", ", ".join(values)))
         if document and "\\" in message:

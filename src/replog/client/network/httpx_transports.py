@@ -112,7 +112,8 @@ class AsyncioSender:
 
     async def send(self, request: httpx2.Request) -> HttpResponse:
         response = await self._client.send(request, stream=True)
-        headers, chunks = dict(response.headers.items()), response.aiter_bytes()
+        headers = dict(response.headers.items())
+        chunks = response.aiter_bytes()
         return HttpResponse(response.status_code, headers, chunks, lambda _: response.aclose())
 
     async def aclose(self) -> None:
@@ -330,7 +331,8 @@ class _BlockingTransport(httpx2.HTTPTransport):
         self._unsent_data = _UnsentDataGuard()
 
     def handle_request(self, request: httpx2.Request) -> httpx2.Response:
-        method, sender_trace = request.method, request.extensions["trace"]
+        method = request.method
+        sender_trace = request.extensions["trace"]
 
         def trace(event: str, info: Mapping[str, object]) -> None:
             sender_trace(event, info)

@@ -44,7 +44,9 @@ class _OpenStream:
 
     async def next_page(self, bytes_max: float) -> NodeResponse | TransportFailure:
         """Return the next complete lines, as a response that is truncated unless it is the last."""
-        chunks, size, end = [self.rest], len(self.rest), 0
+        chunks = [self.rest]
+        size = len(self.rest)
+        end = 0
         while (size < STREAMED_PAGE_BYTES or not end) and size <= bytes_max:
             chunk = await self.body.read()
             if isinstance(chunk, TransportFailure):
@@ -129,7 +131,8 @@ class ReadAhead:
         return page
 
     async def aclose(self) -> None:
-        stream, self._stream = self._stream, None
+        stream = self._stream
+        self._stream = None
         if stream is not None:
             await stream.body.close()
 

@@ -343,7 +343,9 @@ class _Subscription:
 
     async def _read_stream(self, stream: ByteStream) -> EntryPages:
         """Yield a stream's entries until it ends or another node is a better source."""
-        decoder, idle_heartbeats, initial_next_id = EntryStreamDecoder(), 0, self.next_id
+        decoder = EntryStreamDecoder()
+        idle_heartbeats = 0
+        initial_next_id = self.next_id
         try:
             while isinstance(data := await stream.read(), bytes) and data:
                 # Never yield a duplicate or leave a gap, even if a node sends one.

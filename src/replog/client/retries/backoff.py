@@ -111,7 +111,8 @@ class RetryBudget:
         pause_s = min(BACKOFF_S_MAX, BACKOFF_S_MIN * 2.0 ** min(self._rounds, 10))
         pause_s = max(at_least_s, pause_s * (1 - self._jitter() / 2))
         self._rounds += 1
-        waited_s, remaining_s = self._caller_wait_s(), inf
+        waited_s = self._caller_wait_s()
+        remaining_s = inf
         self._trimmed_since = min(self._trimmed_since, now) if is_gone else inf
         for limit_s, since in (
             (self._within_s, self._started_at),
