@@ -58,15 +58,15 @@ def _quote_text(text: str) -> str:
 
 def _read_columns(database: Database, sql_name: str) -> dict[str, _Column]:
     records = database.execute(f"SHOW FULL COLUMNS FROM {sql_name}")
-    return {
-        str(name).lower(): _Column(
+    columns = {}
+    for name, type_name, collation, nullable, _, default, extra, *_ in records:
+        columns[str(name).lower()] = _Column(
             str(type_name),
             None if collation is None else str(collation),
             is_nullable=nullable == "YES",
             has_default=default is not None or extra not in {"", "INVISIBLE"},
         )
-        for name, type_name, collation, nullable, _, default, extra, *_ in records
-    }
+    return columns
 
 
 def _holds_batch_name(column: _Column) -> bool:

@@ -87,10 +87,9 @@ class ImportPreview:
 
 def suggest_search(entry: NewEntry, endpoints: Endpoints) -> str:
     """Return a command that finds entries like `entry`, by a field with a word if it has one."""
-    conditions = [
-        f"{name}={value[1]}"
-        for pattern in (r'"([^\W\d][\w.@/-]{0,39})"', r'"?(\w{1,40})"?')
-        for name, raw in decode_fields(entry.message).items()
-        if name.isidentifier() and (value := re.fullmatch(pattern, bytes(raw).decode()))
-    ]
+    conditions = []
+    for pattern in (r'"([^\W\d][\w.@/-]{0,39})"', r'"?(\w{1,40})"?'):
+        for name, raw in decode_fields(entry.message).items():
+            if name.isidentifier() and (value := re.fullmatch(pattern, bytes(raw).decode())):
+                conditions.append(f"{name}={value[1]}")
     return endpoints.suggest("get", topic=entry.topic, where=conditions[:1], last=5)

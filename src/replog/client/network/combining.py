@@ -95,9 +95,10 @@ class _Group:
 
     def accepts(self, call: NodeRequest) -> bool:
         append = call.request.combinable
+        body_bytes = len(call.request.body or b"")
         return (
             len(self._calls) < GROUP_REQUESTS_MAX
-            and self._body_bytes + len(call.request.body or b"") <= GROUP_BYTES_MAX
+            and self._body_bytes + body_bytes <= GROUP_BYTES_MAX
             and (append is None or append.entry.key not in self._keys)
         )
 

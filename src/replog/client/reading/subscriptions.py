@@ -216,11 +216,8 @@ class _Subscription:
         """
         if not self.url or not failures.has_unreachable:
             return False
-        return not any(
-            isinstance(error, OutdatedNodeError)
-            and (error.problem.url == self.url or lacks_instants(error))
-            for error in failures.errors
-        )
+        outdated = [error for error in failures.errors if isinstance(error, OutdatedNodeError)]
+        return not any(error.problem.url == self.url or lacks_instants(error) for error in outdated)
 
     async def _check_node(self, url: str, failures: RoundFailures) -> NodeStatus | None:
         """Return the status of a usable node, or record in `failures` why it is not usable.
@@ -282,7 +279,8 @@ class _Subscription:
                     return None
                 cleanup.pop_all()
         assert node.log_id is not None, "_check_node rejects a node without a log"
-        self.url, self.log_id = node.url, node.log_id
+        self.url = node.url
+        self.log_id = node.log_id
         self.log_start = self.log_start or node.first_id
         self._record_contact()
         self.retrier.nodes.record_read_success(node.url)

@@ -76,13 +76,13 @@ async def _find_master_that_misses(
 def _reports_missing(master: NodeStatus, url: str, node_id: str | None) -> bool:
     """If the master knows the node by neither URL nor id, it may be any unidentified secondary."""
     secondaries = master.secondaries
-    candidates = (
-        [one for one in secondaries if one.url == url]
-        or [one for one in secondaries if node_id in {None, one.node_id}]
-        or [one for one in secondaries if one.node_id is None]
-    )
+    candidates = [node for node in secondaries if node.url == url]
+    if not candidates:
+        candidates = [node for node in secondaries if node_id in {None, node.node_id}]
+    if not candidates:
+        candidates = [node for node in secondaries if node.node_id is None]
     # A new master calls every node healthy at first, even one that it has not heard from.
-    return any(one.health != "HEALTHY" or one.last_id is None for one in candidates)
+    return any(node.health != "HEALTHY" or node.last_id is None for node in candidates)
 
 
 async def _probe_status(transport: Transport, url: str) -> NodeStatus | None:

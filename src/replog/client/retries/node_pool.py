@@ -129,12 +129,12 @@ class NodePool:
     def needs_version_check(self, url: str, now: float) -> bool:
         """Return whether to ask for the version, on which leaving a lost node depends."""
         age_s = now - self._version_checked_at.get(url, -inf)
-        return (
-            age_s > OLDER_VERSION_AGE_S_MAX
-            and (age_s > VERSION_AGE_S_MAX or not guards_late_appends(self.statuses.get(url)))
-            and any(node.version and node.voting for node in self.statuses.values())
-            and self.knows_several_nodes
-        )
+        if age_s <= OLDER_VERSION_AGE_S_MAX:
+            return False
+        if age_s <= VERSION_AGE_S_MAX and guards_late_appends(self.statuses.get(url)):
+            return False
+        has_failover = any(node.version and node.voting for node in self.statuses.values())
+        return has_failover and self.knows_several_nodes
 
     def record_version_check(self, url: str, now: float) -> None:
         self._version_checked_at[url] = now

@@ -144,7 +144,8 @@ def to_unix_times(instant: int) -> dict[int, Decimal]:
 
 def stored_time_s(text: str) -> float | None:
     """Return the instant of `parse_stored_time` in seconds, rounded down. This is much faster."""
-    if (match := _CLOCK_AND_ZONE.fullmatch(text)) and (epoch := _epoch_in(match[2])):
+    match = _CLOCK_AND_ZONE.fullmatch(text)
+    if match and (epoch := _epoch_in(match[2])):
         try:
             return (_parse_clock(match[1]) - epoch).total_seconds()
         except ValueError:  # It may be a leap second.
