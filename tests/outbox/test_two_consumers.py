@@ -72,7 +72,7 @@ class Examples:
 
     def event_store_guide(self, name):
         read_model = programs_of("event-store.md")[1]
-        program = adapt(read_model, {":memory:": "app.db", '"balances"': f'"{name}"'})
+        program = adapt(read_model, {"{name}.db": "app.db", '"totals"': f'"{name}"'})
         self._run(f"from replog import Client\nclient = Client.from_env()\n{program}")
         return self._query(f"SELECT sum(cents) FROM {name}")
 

@@ -1,7 +1,8 @@
 """Usage: `exactly_once_consumer.py DRIVER DATABASE_URL`. Records each entry in the table `work`.
 
 The consumer has the name of its driver. If the variable DIE_AT names a message, the process is
-killed after that entry's work, and before its commit.
+killed after that entry's work, and before its commit. The message POISON always fails.
+BATCH_SIZE sets `batch_size`.
 """
 
 import asyncio
@@ -15,6 +16,8 @@ from functools import partial
 from urllib.parse import urlsplit
 
 from replog import AsyncClient, Client
+
+BATCH_SIZE = int(os.environ.get("BATCH_SIZE", "1"))
 
 
 def connect_mysql(url, **options):
@@ -36,7 +39,7 @@ def to_sqlalchemy_url(url):
     return url.replace("mysql:", "mysql+pymysql:").replace("postgresql:", "postgresql+psycopg:")
 
 
-def set_up_django(url):
+def set_up_django(url, *aliases):
     import django
     import pymysql
     from django.conf import settings
@@ -51,7 +54,7 @@ def set_up_django(url):
         "USER": parts.username,
         "PASSWORD": parts.password,
     }
-    settings.configure(DATABASES={"default": database})
+    settings.configure(DATABASES={alias: dict(database) for alias in ("default", *aliases)})
     django.setup()
 
 
@@ -126,9 +129,11 @@ def insertion(driver, entry):
     return f"INSERT INTO work (consumer, message) VALUES ('{driver}', '{entry.message}')"
 
 
-def die_if_asked(entry):
+def fail_if_asked(entry):
     if entry.message == os.environ.get("DIE_AT"):
         os.kill(os.getpid(), signal.SIGKILL)
+    if entry.message == os.environ.get("POISON"):
+        raise ValueError("poison")
 
 
 def consume(driver, url):
@@ -136,9 +141,11 @@ def consume(driver, url):
 
     def handle(entry, db):
         run(db, insertion(driver, entry))
-        die_if_asked(entry)
+        fail_if_asked(entry)
 
-    Client.from_env().consume_exactly_once(driver, handle, transaction=transaction)
+    Client.from_env().consume_exactly_once(
+        driver, handle, transaction=transaction, batch_size=BATCH_SIZE
+    )
 
 
 async def consume_async(driver, url):
@@ -146,9 +153,11 @@ async def consume_async(driver, url):
 
     async def handle(entry, db):
         await run(db, insertion(driver, entry))
-        die_if_asked(entry)
+        fail_if_asked(entry)
 
-    await AsyncClient.from_env().consume_exactly_once(driver, handle, transaction=transaction)
+    await AsyncClient.from_env().consume_exactly_once(
+        driver, handle, transaction=transaction, batch_size=BATCH_SIZE
+    )
 
 
 if __name__ == "__main__":

@@ -8,17 +8,17 @@ import subprocess
 import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from types import SimpleNamespace
 
 import httpx2
 import pytest
 
-from replog import Client, Entry, OtherLogError
+from replog import Client, OtherLogError
 from replog.testing import free_ports
 from tests.client.manual import snippets_of
 from tests.project.source import ROOT
-from tests.support.cluster import MASTER, ProcessCluster, call, clean_environment, responds
+from tests.support.cluster import MASTER, ProcessCluster, call, clean_environment, replog, responds
 from tests.support.documented_output import matches_documented
 from tests.support.patched import patch
 from tests.support.tools import needs
@@ -73,7 +73,7 @@ def test_guide_prints_the_documented_output_each_time(tmp_path, http):
     ):
         program = "\n".join(snippets_of(GUIDE)).replace(LOCAL_URLS, cluster.urls[0])
         for _ in range(2):
-            printed = output_of(sys.executable, "-c", program).splitlines()
+            printed = output_of(sys.executable, "-c", program, cwd=tmp_path).splitlines()
             assert printed == re.findall(r"print\(.*\) +# (.*)", program)
             output = output_of("sh", "-c", script.replace("8080", str(http.base_url.port)))
             assert matches_documented(output, documented), output
@@ -91,72 +91,40 @@ def test_name_from_a_caller_cannot_select_other_accounts_in_the_guide(tmp_path):
                 program["book"]("account-*", "c2", -80)
 
 
-def test_read_model_of_the_guide_resumes_from_a_file_and_from_its_variable(tmp_path):
-    with ProcessCluster(tmp_path, secondaries=0) as cluster:
-        cluster.start_all()
-        program = "\n".join([*snippets_of(GUIDE), "print(list(client.read(after=checkpoint)))"])
-        program = program.replace(LOCAL_URLS, cluster.urls[0])
-        program = program.replace(":memory:", str(tmp_path / "balances.db"))
-        for _ in range(2):
-            printed = output_of(sys.executable, "-c", program).splitlines()
-            assert printed[-2:] == ["[('account-7', 20)]", "[]"]
-
-
-def test_read_model_of_the_guide_counts_once_if_another_worker_overtakes_it(tmp_path):
-    program = snippets_of(GUIDE)[1].replace(":memory:", str(tmp_path / "balances.db"))
-
-    def run_worker(read):
-        variables = {"client": SimpleNamespace(read=read)}
+def run_read_model(program, client):
+    variables = {"client": client}
+    try:
         exec(program, variables)
-        with closing(variables["db"]) as db:
-            return db.execute("SELECT cents FROM balances").fetchall()
+    finally:
+        for value in variables.values():
+            if isinstance(value, sqlite3.Connection):
+                value.close()
 
-    def read_and_fall_behind(**options):
-        entries = list(client.read(**options))
-        client.append({"cents": 10}, topic="account-7")
-        assert run_worker(client.read) == [(11,)]
-        return iter(entries)
 
+def test_read_model_of_the_guide_is_rebuilt_as_documented(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    program = snippets_of(GUIDE)[1]
+    command = re.search(r"`replog\s+(consumers\s+delete[^`]*)`", GUIDE)[1].split()
     with ProcessCluster(tmp_path, secondaries=0) as cluster, Client(cluster.urls) as client:
         cluster.start_all()
-        client.append({"cents": 1}, topic="account-7")
-        assert run_worker(read_and_fall_behind) == [(11,)]
-        assert run_worker(client.read) == [(11,)]
+        client.append_many([{"cents": 1}, {"cents": 2}], topic="account-7")
+        run_read_model(program, client)
+        (tmp_path / "totals.db").unlink()
+        assert replog(*command, "--url", cluster.master.url).returncode == 0
+        run_read_model(program, client)
+    assert capsys.readouterr().out.splitlines() == ["[('account-7', 3)]"] * 2
 
 
-def test_read_model_of_the_guide_counts_once_in_a_file_with_an_unnamed_checkpoint(tmp_path):
-    path = tmp_path / "balances.db"
-    with closing(sqlite3.connect(path)) as db:
-        db.executescript("""
-            CREATE TABLE balances (topic PRIMARY KEY, cents);
-            INSERT INTO balances VALUES ('account-7', 1);
-            CREATE TABLE progress AS SELECT '000000000000001' AS checkpoint;
-        """)
-    entries = [Entry(n, '{"cents": 1}', "account-7").with_checkpoint() for n in (1, 2)]
-
-    def read(after, **_):
-        return (entry for entry in entries if entry.checkpoint > after)
-
-    variables = {"client": SimpleNamespace(read=read)}
-    exec(snippets_of(GUIDE)[1].replace(":memory:", str(path)), variables)
-    with closing(variables["db"]) as db:
-        assert db.execute("SELECT * FROM balances").fetchall() == [("account-7", 2)]
-
-
-def test_read_model_of_the_guide_stops_if_its_database_has_lost_transactions(tmp_path):
-    program = snippets_of(GUIDE)[1].replace(":memory:", str(tmp_path / "balances.db"))
-    entries = [Entry(n, '{"cents": 1}', "account-7").with_checkpoint() for n in range(1, 1002)]
-
-    def read_and_lose_the_first_page(**_):
-        yield from entries[:1000]
-        variables["db"].executescript("DELETE FROM balances; UPDATE read_models SET checkpoint=''")
-        yield from entries[1000:]
-
-    variables = {"client": SimpleNamespace(read=read_and_lose_the_first_page)}
-    with pytest.raises(RuntimeError, match="lost transactions"):
-        exec(program, variables)
-    with closing(variables["db"]) as db:
-        assert db.execute("SELECT checkpoint FROM read_models").fetchall() == [("",)]
+def test_earlier_read_model_and_that_of_the_guide_count_once_in_one_file(tmp_path, capsys):
+    path = str(tmp_path / "app.db")
+    earlier = (ROOT / "tests/processes/earlier_read_model.txt").read_text()
+    with ProcessCluster(tmp_path, secondaries=0) as cluster, Client(cluster.urls) as client:
+        cluster.start_all()
+        for total in (1, 2):
+            client.append({"cents": 1}, topic="account-7")
+            run_read_model(earlier.replace(":memory:", path), client)
+            run_read_model(snippets_of(GUIDE)[1].replace("{name}.db", path), client)
+            assert capsys.readouterr().out.splitlines() == [f"[('account-7', {total})]"] * 2
 
 
 def test_command_of_the_guide_stores_nothing_if_the_log_is_replaced_after_its_read(tmp_path):

@@ -13,11 +13,12 @@ import asyncpg
 import psycopg
 import pytest
 import sqlalchemy
+from psycopg_pool import ConnectionPool
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from replog import AsyncClient, CheckpointError, Client
-from replog.client.consumer.checkpoint_table import CREATE_TABLE
+from replog.client.consumer.checkpoint_table import CREATE_TABLE, update_statement
 from tests.outbox.guide import create_database
 from tests.processes import exactly_once_consumer
 from tests.processes.exactly_once_consumer import connect_mysql, execute, to_sqlalchemy_url
@@ -129,12 +130,15 @@ class Consumers:
         self.wait(lambda: all(messages[-1] in one for one in work().values()), "all have caught up")
         assert work() == dict.fromkeys(self._drivers, messages)
 
+    def start_and_kill(self, **variables):
+        for victim in self.start(**variables):
+            self.wait(victim.poll, "it is killed")
+            assert victim.returncode == -signal.SIGKILL, self._output.read_text()
+
     def survive_kills(self):
         """Kill each consumer in the transaction of entry 2, and then the master."""
         self.client.append_many(["a", "b", "c"])
-        victims = self.start(DIE_AT="b")
-        self.wait(lambda: all(one.poll() is not None for one in victims), "they are killed")
-        assert {one.returncode for one in victims} == {-signal.SIGKILL}, self._output.read_text()
+        self.start_and_kill(DIE_AT="b")
         self.expect("a")
         self.cluster.kill(self.cluster.current_master())
         self.start()
@@ -203,6 +207,37 @@ def test_mysql_gets_each_entry_once_despite_kills_a_crash_and_lost_transactions(
     consumers.expect("abcde")
 
 
+@pytest.mark.parametrize(
+    "setup",
+    [
+        pytest.param(["postgres", "django", "asyncpg"], id="postgres"),
+        pytest.param(["mysql", "pymysql", "session"], id="mysql"),
+        repeat(["sqlite", "sqlite3", "session", "django"], name="sqlite"),
+        repeat(["postgres", "psycopg-pool", "engine", "async-session"], name="other-drivers"),
+    ],
+)
+def test_batches_survive_a_kill_a_poison_entry_and_lost_transactions(request, consumers_of, setup):
+    kind, *drivers = setup
+    database = request.getfixturevalue(kind)
+    consumers = consumers_of(database, drivers)
+    client = consumers.client
+    client.append_many(list("abcde!fg"))
+    consumers.start_and_kill(DIE_AT="e", BATCH_SIZE="3")
+    consumers.expect("abc")
+    consumers.cluster.kill(consumers.cluster.current_master())
+
+    consumers.start(POISON="!", BATCH_SIZE="3")
+    consumers.wait(lambda: {state.stuck_id for state in client.consumers()} == {6}, "all block")
+    consumers.expect("abcde")
+    for name, checkpoint in database.execute("SELECT * FROM replog_checkpoints"):
+        database.execute(update_statement(name, old=checkpoint, new="6"))
+    consumers.expect("abcdefg")
+
+    database.lose("g", previous_id=7)
+    client.append_many(["h", "i"])
+    consumers.expect("abcdefghi")
+
+
 # --- other drivers, and mistakes --------------------------------------------------------------
 
 
@@ -229,9 +264,9 @@ def record(entry, db):
     execute(db, insertion(entry.message))
 
 
-def catch_up(client, transaction, handle=record, name=None):
+def catch_up(client, transaction, handle=record, name=None, **options):
     name = name or uuid.uuid4().hex
-    client.consume_exactly_once(name, handle, transaction=transaction, until_now=True)
+    client.consume_exactly_once(name, handle, transaction=transaction, until_now=True, **options)
 
 
 def create_engine(database, create=sqlalchemy.create_engine):
@@ -265,6 +300,69 @@ async def test_async_psycopg_and_session_get_each_entry_once(node_url, postgres)
                 client.consume_exactly_once(name, handler, transaction=transaction, until_now=True)
             )
     assert postgres.work("test") == "abab"
+
+
+def test_entry_of_a_batch_sees_the_earlier_work_of_a_session(client, sqlite):
+    class Work(orm.declarative_base()):
+        __tablename__ = "work"
+        n = sqlalchemy.Column(sqlalchemy.Integer, primary_key=True)
+        message = sqlalchemy.Column(sqlalchemy.Text)
+
+    loaded = []  # A session forgets the objects that nothing refers to.
+
+    def handle(entry, session):
+        loaded.append(session.get(Work, 1))
+        session.add(Work(message=f"{loaded[-1].message} {session.query(Work).count()}"))
+        session.execute(sqlalchemy.text(f"UPDATE work SET message = '{entry.message}' WHERE n = 1"))
+
+    sqlite.execute(insertion("-"))
+    sessions = orm.sessionmaker(create_engine(sqlite), autoflush=False)
+    catch_up(client, sessions.begin, handle, batch_size=10)
+    assert sqlite.execute("SELECT message FROM work WHERE n > 1") == [("- 1",), ("a 2",)]
+
+
+def test_batch_whose_commit_fails_is_repeated(client, postgres, caplog):
+    postgres.execute("ALTER TABLE work ADD UNIQUE (message) DEFERRABLE INITIALLY DEFERRED")
+    duplicates = [insertion("a")]
+
+    def handle(entry, db):
+        record(entry, db)
+        if duplicates:
+            db.execute(duplicates.pop())
+
+    with ConnectionPool(postgres.url, min_size=1) as pool:
+        catch_up(client, pool.connection, handle, batch_size=10)
+    assert postgres.work("test") == "ab"
+    assert "failed in the batch of entries 1 to 2" in caplog.text
+
+
+def test_commit_in_a_batch_is_refused_even_if_it_is_implicit(client, postgres, mysql):
+    def handle(entry, db, statement):
+        record(entry, db)
+        execute(db, statement)
+
+    mysql_transaction, _ = exactly_once_consumer.open_driver("pymysql", mysql.url)
+    for database, transaction, statement in [
+        (postgres, partial(psycopg.connect, postgres.url), "COMMIT"),
+        (mysql, mysql_transaction, "CREATE TABLE IF NOT EXISTS other (n INTEGER)"),
+    ]:
+        with pytest.raises(CheckpointError, match="has committed in entry 1,"):
+            catch_up(client, transaction, partial(handle, statement=statement), batch_size=10)
+        assert database.work("test") == "a"
+
+
+def test_connection_that_its_own_block_closes_is_explained(client, postgres, mysql):
+    for connection in (psycopg.connect(postgres.url), connect_mysql(mysql.url)):
+        with pytest.raises(connection.Error) as caught:
+            catch_up(client, lambda db=connection: db)
+        assert "write a context manager" in caught.value.__notes__[0]
+
+
+def test_scoped_session_is_refused_with_the_form_that_works(client, sqlite):
+    session = orm.scoped_session(orm.sessionmaker(create_engine(sqlite)))
+    with pytest.raises(CheckpointError, match=r"session\.session_factory\.begin"):
+        catch_up(client, session.begin)
+    catch_up(client, session.session_factory.begin, lambda *_: None)
 
 
 def test_autocommit_and_a_missing_commit_are_refused(client, postgres, mysql):
@@ -418,3 +516,46 @@ def test_open_transaction_of_django_is_left_untouched(node_url, postgres):
     command = [sys.executable, "-c", DJANGO_PROGRAM, postgres.url, node_url]
     subprocess.run(command, cwd=ROOT, check=True, timeout=DEADLINE_S)
     assert postgres.work("test") == "!!"
+
+
+# --- several databases in Django ------------------------------------------------------------------
+
+DJANGO_ALIASES_PROGRAM = """
+import sys
+from unittest import TestCase
+from django.conf import settings
+from django.db import connections, transaction
+from replog import Client
+from tests.processes.exactly_once_consumer import set_up_django
+
+def run(alias, statement):
+    connections[alias].cursor().execute(statement)
+
+def read_other_aliases(entry, _):
+    run("healthy", "SELECT * FROM prices")
+    run("broken", "SELECT 1")
+
+def catch_up(name, begin):
+    client.consume_exactly_once(name, read_other_aliases, transaction=begin, until_now=True)
+
+set_up_django(sys.argv[1], "healthy", "broken")
+client = Client(sys.argv[2])
+run("healthy", "CREATE TEMPORARY TABLE prices (cents INTEGER)")
+run("broken", "SELECT 1")
+backend_pid = connections["broken"].connection.info.backend_pid
+run("default", f"SELECT pg_terminate_backend({backend_pid})")
+
+with TestCase().assertLogs("replog.consume") as logs:
+    catch_up("no-routers", transaction.atomic)
+    assert "failed at entry" in str(logs.output), logs.output
+    settings.DATABASE_ROUTERS = [object()]
+    catch_up("named-alias", lambda: transaction.atomic(using="default"))
+    assert "DATABASE_ROUTERS" not in str(logs.output), logs.output
+    catch_up("no-alias", transaction.atomic)
+    assert str(logs.output).count("DATABASE_ROUTERS") == 1, logs.output
+"""
+
+
+def test_django_replaces_only_broken_aliases_and_warns_once_of_routers(node_url, postgres):
+    command = [sys.executable, "-c", DJANGO_ALIASES_PROGRAM, postgres.url, node_url]
+    subprocess.run(command, cwd=ROOT, check=True, timeout=STARTUP_DEADLINE_S)
