@@ -1,4 +1,4 @@
-"""Compare the command loop and the rebuild of docs/guides/event-store.md with a PostgreSQL table.
+"""Compare the command loop of docs/guides/event-store.md, and a rebuild, with a PostgreSQL table.
 
 Both systems run as three nodes that confirm a write once two have fsynced it. They hold the same
 events of about 300 bytes, and each aggregate's events are scattered over the whole log. The systems
