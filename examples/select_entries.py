@@ -42,6 +42,7 @@ REST_OF_WORD = re.compile(f"(?:{WORD})?")
 REST_AND_NEXT_WORD = re.compile(f"(?:{WORD})?(?:,? {WORD})?")
 REVERSED_REST_AND_PREVIOUS_WORD = re.compile(f"(?:{WORD})?(?: ,?{WORD})?")
 JSON_STRING = re.compile(r'("(?:[^"\\]++|\\.)*+"?)', re.DOTALL)
+UNICODE_ESCAPE = re.compile(r"(?<!\\)(\\++)u([0-9a-fA-F]{4})(?:\\++u([dD][c-fC-F][0-9a-fA-F]{2}))?")
 ESCAPE_OR_QUOTE = re.compile(r'\\u[0-9a-fA-F]{4}|\\.|"', re.DOTALL)
 
 
@@ -107,15 +108,30 @@ def decode_parts(message: str) -> Iterator[str]:
             yield part
 
 
+def decode_escape(escape: re.Match[str]) -> str:
+    """Decode one escape or a surrogate pair. Each level of nesting has doubled its backslash."""
+    backslashes, first_half, second_half = escape.groups("")
+    own_count = len(backslashes) & -len(backslashes)  # The largest power of two that divides it.
+    character = bytes.fromhex(first_half + second_half).decode("utf-16-be", "surrogatepass")
+    return backslashes[own_count:] + character
+
+
+def searched_forms(string: str) -> set[str]:
+    """Return `string` with and without its Unicode escapes, because replog searches both."""
+    return {string, UNICODE_ESCAPE.sub(decode_escape, string)}
+
+
 def find_spellings(message: str, text: str) -> set[str]:
     """Return a spelling for every match, so that another person's cannot hide this person's."""
     spellings: set[str] = set()
     for part in decode_parts(message):
-        spellings.update(widen(part, list(find_matches(part, text)), text))
+        for form in searched_forms(part):
+            spellings.update(widen(form, list(find_matches(form, text)), text))
     # A match that includes an escape or a quote, like `m\u00fcller`, is gone from the parts.
-    masked = ESCAPE_OR_QUOTE.sub(lambda found: "\0" * len(found[0]), message)
-    undecoded = [match for match in find_matches(message, text) if "\0" in masked[match]]
-    spellings.update(widen(message, undecoded, text))
+    for form in searched_forms(message):
+        masked = ESCAPE_OR_QUOTE.sub(lambda found: "\0" * len(found[0]), form)
+        undecoded = [match for match in find_matches(form, text) if "\0" in masked[match]]
+        spellings.update(widen(form, undecoded, text))
     return spellings
 
 

@@ -123,6 +123,13 @@ def test_documented_commands_select_the_entries_of_several_identifiers(tmp_path)
     ("text", "messages", "others"),
     [
         (ADDRESS, 30 * MESSAGES, OTHER_ADDRESSES),
+        (ADDRESS, ENCODED_MESSAGES[:5], OTHER_ADDRESSES),
+        (
+            ADDRESS,
+            [json.dumps({"to": OTHER_ADDRESSES[0], "log": log}) for log in ENCODED_MESSAGES[:5]],
+            OTHER_ADDRESSES,
+        ),
+        ("𠮷田@x", [json.dumps(["a𠮷田@x", json.dumps("𠮷田@x")])], ["a𠮷田@x"]),
         ("ller", MESSAGES + ENCODED_MESSAGES, OTHER_ADDRESSES),
         (r"m\u00fcller", ENCODED_MESSAGES[:5], []),
         (
@@ -148,6 +155,9 @@ def test_documented_commands_select_the_entries_of_several_identifiers(tmp_path)
     ],
     ids=[
         "address",
+        "embedded-json",
+        "embedded-json-beside-another-person",
+        "embedded-surrogate-pair",
         "ascii-part",
         "escaped",
         "first-name",
