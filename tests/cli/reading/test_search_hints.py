@@ -1,8 +1,11 @@
 """The hints of `replog get` for a search that finds nothing."""
 
+import re
+
 import pytest
 
 from tests.cli.scripted_node import ScriptedResponse
+from tests.support.word_warnings import ORDINARY_WORDS, WARNINGS_BY_SEARCH
 
 
 @pytest.fixture
@@ -58,6 +61,24 @@ def test_empty_or_too_many_words_are_refused_before_any_request(node, values):
     result = node.run("get", *(f"--words={value}" for value in values))
     assert (result.exit_code, node.requests) == (2, [])
     assert "--words" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "pattern"),
+    [*WARNINGS_BY_SEARCH.items(), ("a OR b", "not an operator"), ('"a b" c', "--contains")],
+)
+def test_unsupported_syntax_among_words_is_named_and_the_search_runs(node, words, pattern):
+    node.responses = [ScriptedResponse(b'{"id":1,"message":"a"}\n', committed=1)]
+    result = node.run("get", "--words", words)
+    assert (result.exit_code, result.stdout) == (0, "1\ta\n")
+    [warning] = result.stderr.splitlines()
+    assert re.search(pattern, warning)
+
+
+def test_ordinary_words_and_any_phrase_have_no_warning(node):
+    node.responses = [ScriptedResponse(b'{"id":1,"message":"a"}\n', committed=1)]
+    result = node.run("get", "--words", ORDINARY_WORDS, "--contains", "-a, or “b”")
+    assert result.output == "1\ta\n"
 
 
 def test_condition_with_a_colon_is_corrected(node):
