@@ -15,6 +15,7 @@ import shutil
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from http import HTTPStatus
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -207,6 +208,25 @@ def load_table(cluster: JoinedCluster, seconds: float) -> str:
     return markdown_table(header, rows)
 
 
+@contextmanager
+def deployed_cluster(entries: int) -> Iterator[JoinedCluster]:
+    """Yield a healthy cluster that has an old log of this length, with its topics indexed."""
+    with (
+        TemporaryDirectory(prefix="replog-sizing-") as directory,
+        JoinedCluster(Path(directory)) as cluster,
+    ):
+        for node in cluster.node.values():
+            node.options += nodes.EXTRA_OPTIONS
+        old_log(entries).install(cluster.node.values())
+        for node in cluster.node.values():
+            _wait_indexed(cluster, node, entries)
+            for path in node.segment_files():
+                with path.open("rb") as file:
+                    os.fsync(file)  # Otherwise the kernel would flush it during a measurement.
+        cluster.wait_healthy()
+        yield cluster
+
+
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.sizing", description=__doc__)
     parser.add_argument("--entries", type=int, default=1_000_000, help="the old log's length")
@@ -214,19 +234,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     options = parser.parse_args(arguments)
     if options.entries < 1 or not 0 < options.seconds < math.inf:
         parser.error("--entries and --seconds must be positive numbers")
-    with (
-        TemporaryDirectory(prefix="replog-sizing-") as directory,
-        JoinedCluster(Path(directory)) as cluster,
-    ):
-        for node in cluster.node.values():
-            node.options += nodes.EXTRA_OPTIONS
-        old_log(options.entries).install(cluster.node.values())
-        for node in cluster.node.values():
-            _wait_indexed(cluster, node, options.entries)
-            for path in node.segment_files():
-                with path.open("rb") as file:
-                    os.fsync(file)  # Otherwise the kernel would flush it during a measurement.
-        cluster.wait_healthy()
+    with deployed_cluster(options.entries) as cluster:
         print(maintenance_table(cluster, options.entries), end="\n\n", flush=True)
         cluster.wait_healthy()
         print(load_table(cluster, options.seconds))
