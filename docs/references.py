@@ -3,8 +3,8 @@
     python -m docs.references build/pages/docs/reference
 
 The repository has only the introduction of each such page, so a link to the page works in both
-places. The rest is what the product itself shows: a command's help, a node's `/docs` and
-`/problems`, and the docstrings, which mkdocstrings renders.
+places. The rest is what the product itself shows: a node's `/docs` and `/problems`, and the
+docstrings, which mkdocstrings renders. `generated_pages` writes the references that are committed.
 """
 
 from __future__ import annotations
@@ -17,11 +17,9 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
-from typer.testing import CliRunner
-
 import replog.client
 import replog.testing
-from replog.cli.main import COMMANDS, load_app
+from docs.generated_pages import text_section
 from replog.http.problem_types import PROBLEMS, problem_page
 from replog.http.routes.administration.pages import render_reference
 
@@ -52,19 +50,12 @@ def fetch_openapi_document() -> dict[str, object]:
                 return json.load(response)
 
 
-def commands() -> Iterator[str]:
-    for words in [[], *([name] for name in sorted(COMMANDS))]:
-        result = CliRunner().invoke(load_app(), [*words, "--help"], prog_name="replog")
-        assert result.exit_code == 0, (words, result.output)
-        yield _text_section(f"## `{' '.join(['replog', *words])}`", result.stdout)
-
-
 def routes(document: Mapping[str, object]) -> Iterator[str]:
     yield "Download the [OpenAPI document](openapi.json), or skip to the [errors](#error-types)."
     yield f'<div class="routes">\n{render_reference(document, EXAMPLE_URL)}\n</div>'
     yield "## Error types"
     for kind in PROBLEMS.values():
-        yield _text_section(f"### `{kind.name}`", problem_page(kind).rpartition("\n\n")[0])
+        yield text_section(f"### `{kind.name}`", problem_page(kind).rpartition("\n\n")[0])
 
 
 def python_api() -> Iterator[str]:
@@ -82,13 +73,9 @@ def python_api() -> Iterator[str]:
         yield from (f"::: {module}.{name}" for name in names)
 
 
-def _text_section(heading: str, text: str) -> str:
-    return f"{heading}\n\n```text\n{text.rstrip()}\n```"
-
-
 def add_references(directory: Path, document: Mapping[str, object]) -> None:
     """Append each reference to its page in `directory`, which is a copy of `docs/reference`."""
-    pages = {"commands.md": commands(), "routes.md": routes(document), "api.md": python_api()}
+    pages = {"routes.md": routes(document), "api.md": python_api()}
     for name, blocks in pages.items():
         page = directory / name
         text = "\n\n".join((page.read_text(encoding="utf-8").rstrip(), *blocks))
