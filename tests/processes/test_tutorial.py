@@ -96,7 +96,7 @@ def test_guide_cells_print_the_documented_output(tmp_path: Path, guide: str) -> 
 def test_secure_cluster_on_one_computer_accepts_an_append(tmp_path: Path) -> None:
     page = (ROOT / "docs/operations/security.md").read_text()
     commands = read_steps(page, "Try it on one computer")[1]
-    [stop] = re.findall(r"To stop the nodes, run `(.*)`", page)
+    [stop] = re.findall(r"To stop the nodes, run `(.*?)`", " ".join(page.split()))
     first = port_for_up()
     commands = re.sub(r"800([012])", lambda port: str(first + int(port[1])), commands)
     commands = commands.replace("800$n", f"$(({first} + n))")
