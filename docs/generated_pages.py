@@ -62,7 +62,7 @@ def _help_section(*words: str) -> str:
 
 def _metrics() -> Iterator[str]:
     yield "# All metrics"
-    yield "[Metrics and log records](monitoring.md) says lists the main ones, with their labels."
+    yield "[Metrics and log records](monitoring.md) lists the main ones, with their labels."
     # The source adds the metric that only a node with TLS serves.
     node_metrics = _scrape_node() | _declared_metrics("http/routes/administration/metrics.py")
     yield "## Nodes"
