@@ -36,7 +36,8 @@ def diagnose_consumers(
     Args:
         is_strict: a consumer needs action if it is stuck, or has stopped and lacks an old entry.
             So does a log without a tracked backup, as after a restore, which forgets the backups.
-        allowed_stopped: the consumers that may be stopped for any length of time.
+        allowed_stopped: the consumers that may be stopped for any length of time, unless an entry
+            blocks them.
     """
     try:
         consumers = list_consumers(member)
@@ -68,7 +69,9 @@ def diagnose_consumers(
             yield _diagnose_deleted_entries(member, consumer)
         if consumer.lag and (consumer.is_silent or not consumer.holder):
             finding = _diagnose_stopped(member, consumer)
-            if is_strict and consumer.name not in allowed_stopped:
+            # A scheduled job that an entry blocks is stopped at almost every check.
+            is_exempt = consumer.name in allowed_stopped and consumer.stuck_id is None
+            if is_strict and not is_exempt:
                 finding = _escalate_if_overdue(finding, consumer, first_recent_id)
             yield finding
         elif last_error := describe_last_error(consumer):
@@ -161,11 +164,13 @@ def _escalate_if_overdue(
         age = f"for over {DELAY_MAX}"
     else:
         return finding
-    exemption = f"if it runs on a schedule, add --allow-stopped {consumer.name} to this check"
+    advice = finding.advice
+    if consumer.stuck_id is None:
+        advice += f"\n  if it runs on a schedule, add --allow-stopped {consumer.name} to this check"
     return replace(
         finding,
         text=f"{finding.text}, {age}",
-        advice=f"{finding.advice}\n  {exemption}",
+        advice=advice,
         needs_no_action=False,
         kind="stopped consumers that are overdue",
     )
