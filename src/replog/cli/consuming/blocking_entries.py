@@ -54,7 +54,10 @@ def offer_skip(suggest: Suggest, consumer: replog.Consumer) -> str:
                 "database forward to that entry"
             )
         statement = update_statement(consumer.name, old=checkpoint.row_value, new=str(entry_id))
-        return f"To skip entry {entry_id}, run this in the consumer's database: `{statement};`"
+        return (
+            f"To skip entry {entry_id} at the next retry, run this in the consumer's database: "
+            f"`{statement};`"
+        )
     if is_list_full(consumer.failed):
         return "The entry cannot be marked as failed while that list is full"
     if parse_waiting(consumer.last_error or ""):
