@@ -18,7 +18,7 @@ from tests.support.launching import ROOT
 from tests.support.prometheus import Prometheus, documented_config
 from tests.support.seaweedfs import needs_seaweedfs, seaweedfs
 from tests.support.tools import needs
-from tests.support.units import Unit, read_environment
+from tests.support.units import read_environment
 from tests.support.waiting import wait_until
 
 pytestmark = needs("prometheus")
@@ -166,8 +166,8 @@ def test_single_machine_raises_no_alert_until_it_is_lost_with_its_backup(tmp_pat
     ):
         notary = DeployedNotary(system)
         notary.install()
-        drop_in = system.a.path(f"/etc/systemd/system/{system.backup.unit}.d/drill.conf")
-        backup_address = f"{system.a.host}:{Unit(drop_in).environment()['METRICS_PORT']}"
+        settings = read_environment(system.a.path("/etc/replog/bucket.env"))
+        backup_address = f"{system.a.host}:{settings['METRICS_PORT']}"
         with watch(system, backup_address) as prometheus:
             system.a.systemd.power_off()
             wait_for_alert(prometheus, "ReplogNoMaster", None)
