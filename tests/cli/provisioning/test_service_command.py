@@ -416,6 +416,7 @@ def test_slow_first_backup_is_a_success_unless_it_has_met_an_error(backup, monke
         ("add outbox sqlite:/a --writable '/usr\nUser=root'", "absolute path"),
         ("add outbox sqlite:/a --writable /%h", "absolute path"),
         ("add outbox postgresql://app:hunter2@db/shop", "PGPASSWORD"),
+        ("add outbox postgresql://a%2Fb:hunter2@db/shop", "PGPASSWORD"),
         ("add outbox mysql://app@db/shop?pass%77ord=hunter2", "MYSQL_PWD"),
         ("add consume ../node --post https://a.example", "name"),
         ("add consume backup:local --post https://a.example", "name"),
@@ -431,6 +432,7 @@ def test_slow_first_backup_is_a_success_unless_it_has_met_an_error(backup, monke
         ("add backup copy", "absolute path"),
         ("add backup ROOT/missing", "no directory"),
         ("add backup ROOT/data", "belongs to the node"),
+        ("add backup ROOT/data --instance audit", "belongs to the node"),
         ("add backup ROOT --follow", "leave out --follow"),
         ("add backup 's3://logs/a b'", "spaces"),
         ("rotate consume ../node", "name"),
@@ -444,6 +446,12 @@ def test_bad_arguments_are_refused_before_anything_is_written(bare_machine, line
     assert cause in result.stderr
     assert "hunter2" not in result.output
     assert not bare_machine.files()
+
+
+def test_backup_into_a_directory_of_another_cluster_is_refused(bare_machine):
+    directory = bare_machine.root / "secrets@audit"
+    directory.mkdir()
+    assert "belongs to the node" in run("add", "backup", directory, code=ExitCode.USAGE).stderr
 
 
 def test_second_run_is_refused_while_one_changes_the_machine(bare_machine):
@@ -477,7 +485,16 @@ def test_edit_that_would_override_the_arguments_is_refused(bare_machine, webhook
     assert str(override) in run("add", *webhook, code=ExitCode.ENVIRONMENT).stderr
 
 
+def test_upgrade_leaves_a_copied_unit_whose_suffix_is_no_instance(bare_machine):
+    path = bare_machine.units / "replog-outbox@billing.service"
+    path.write_text(render_template(RELAY_UNIT).replace("outbox.env", "billing.env"))
+    files = bare_machine.files()
+    assert str(path) in run("upgrade").stderr
+    assert bare_machine.files() == files
+
+
 def test_upgrade_keeps_the_user_and_names_other_edits(bare_machine):
+    bare_machine.etc.with_name("replog@audit").mkdir()
     path = bare_machine.units / "replog-outbox@audit.service"
     current = render_template(RELAY_UNIT, "audit")
     old = current.replace("NotifyAccess=main\n", "").replace(" $ARGUMENTS", "")

@@ -178,8 +178,7 @@ def _plan_directory_backup(given: _CommandWords, instance: str | None) -> Servic
         fail(f"leave out {others[0]}: a timer backs up to a directory every minute", ExitCode.USAGE)
     service = ClientService(ServiceKind.DIRECTORY, "backup", instance)
     directory = os.path.normpath(parse_location(given.arguments[0]))
-    node = machine.node_paths(instance)
-    for reserved in (node.data, node.secrets):
+    for reserved in _find_node_directories():
         if Path(directory).resolve().is_relative_to(reserved.resolve()):
             fail(f"{reserved} belongs to the node: choose another directory", ExitCode.USAGE)
     require_mounted(directory)  # In the sandbox, every writable directory looks mounted.
@@ -192,9 +191,17 @@ def _plan_directory_backup(given: _CommandWords, instance: str | None) -> Servic
     return ServicePlan(service, settings, {}, "consume,read", drop_in)
 
 
+def _find_node_directories() -> list[Path]:
+    """Return those of all clusters, because one user owns them, so a backup could write there."""
+    directories = []
+    for path in (machine.PATHS.data, machine.PATHS.secrets):
+        directories += [path, *path.parent.glob(f"{path.name}@*")]
+    return directories
+
+
 def _plan_relay(given: _CommandWords, options: ServiceOptions) -> ServicePlan:
     database = given.arguments[0]
-    if _PASSWORD_IN_URL.search(unquote(database)):
+    if _PASSWORD_IN_URL.search(database) or _PASSWORD_IN_URL.search(unquote(database)):
         _refuse_secret("put the password in PGPASSWORD or MYSQL_PWD")
     arguments = given.option_words(without="--metrics-port")
     settings = {
