@@ -132,7 +132,9 @@ def mask_secrets(arguments: str) -> str:
 
 
 def _parse(command: TyperCommand, words: list[str]) -> _CommandWords:
-    context = command.make_context(f"replog service add {command.name}", list(words))
+    name = f"replog service add {command.name}"
+    # A command keeps the help option of its first context, so this one needs the usual names.
+    context = command.make_context(name, list(words), help_option_names=["-h", "--help"])
     # The context has converted values, such as seconds for `5m`, and also the defaults.
     texts, _, order = command.make_parser(context).parse_args(list(words))
     given = _CommandWords([], {})
