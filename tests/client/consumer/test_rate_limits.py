@@ -141,6 +141,16 @@ def test_until_now_ends_although_a_customer_is_always_refused(world):
     assert world.consumer.failed.keys() == {1}
 
 
+def test_until_now_keeps_the_limit_on_attempts_while_other_topics_catch_up(world):
+    fill_topics(world, "refused", 1)
+    fill_topics(world, "order", 12)
+    receiver = LimitedReceiver(world)
+    process = start(receiver, until_now=True, tries=3)
+    world.run_until(lambda: is_over(process))
+    assert receiver.ids.count(1) == 3
+    assert len(receiver.accepted) == 12
+
+
 def test_without_the_option_a_refused_entry_occupies_only_its_worker(world):
     fill_topics(world, "refused", 1)
     fill_topics(world, "healthy", 20)
