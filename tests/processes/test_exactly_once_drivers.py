@@ -559,3 +559,31 @@ with TestCase().assertLogs("replog.consume") as logs:
 def test_django_replaces_only_broken_aliases_and_warns_once_of_routers(node_url, postgres):
     command = [sys.executable, "-c", DJANGO_ALIASES_PROGRAM, postgres.url, node_url]
     subprocess.run(command, cwd=ROOT, check=True, timeout=STARTUP_DEADLINE_S)
+
+
+OLD_DJANGO_PROGRAM = """
+import sys
+from threading import Event
+from unittest import TestCase
+import django
+from django.db import connections, transaction
+from replog import Client
+from tests.processes.exactly_once_consumer import set_up_django
+
+def fail(entry, _):
+    stop.set()
+    raise LookupError
+
+set_up_django(sys.argv[1])
+django.VERSION = (3, 2, 25, "final", 0)
+connections.all = lambda: [connections["default"]]  # It has a parameter only since Django 4.1.
+stop = Event()
+with TestCase().assertLogs("replog.consume", "ERROR") as logs:
+    Client(sys.argv[2]).consume_exactly_once("old", fail, transaction=transaction.atomic, stop=stop)
+assert logs.records[0].exc_info[0] is LookupError, logs.output
+"""
+
+
+def test_error_of_the_handler_is_reported_with_django_3(node_url, sqlite):
+    command = [sys.executable, "-c", OLD_DJANGO_PROGRAM, sqlite.url, node_url]
+    subprocess.run(command, cwd=ROOT, check=True, timeout=STARTUP_DEADLINE_S)
