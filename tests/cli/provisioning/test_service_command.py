@@ -11,6 +11,7 @@ import signal
 import socket
 import sqlite3
 import sys
+import sysconfig
 import uuid
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
@@ -28,6 +29,7 @@ from replog.testing import free_ports
 from tests.cli.provisioning.service_machine import ServiceMachine
 from tests.cli.runner import invoke
 from tests.support.joined_cluster import JoinedCluster
+from tests.support.previous_release import extract_previous_release
 from tests.support.seaweedfs import READ_ONLY_ACCESS_KEY, needs_seaweedfs, s3_environment, seaweedfs
 from tests.support.units import Unit
 from tests.support.waiting import scaled, wait_until
@@ -491,6 +493,47 @@ def test_upgrade_leaves_a_copied_unit_whose_suffix_is_no_instance(bare_machine):
     files = bare_machine.files()
     assert str(path) in run("upgrade").stderr
     assert bare_machine.files() == files
+
+
+def install_units_of_1_10(machine):
+    templates = extract_previous_release("1.10.0") / "replog/deploy"
+    scripts = sysconfig.get_path("scripts")
+    for template in templates.glob("replog*"):
+        text = template.read_text().replace("/opt/replog/.venv/bin", scripts)
+        (machine.units / template.name).write_text(text)
+
+
+def test_upgrade_of_unedited_units_warns_of_nothing(bare_machine):
+    install_units_of_1_10(bare_machine)
+    assert "warning" not in run("upgrade").stderr
+    assert not list(bare_machine.units.glob("*.d"))
+
+
+def test_upgraded_unit_gives_a_handmade_bucket_backup_the_same_options(bare_machine):
+    """A rollback keeps the unit, so it may add only an option and default that 1.10.0 has."""
+
+    def read_command():
+        path = bare_machine.units / "replog-bucket-backup.service"
+        unit = Unit(path, lambda text: text.replace("/etc/replog", str(bare_machine.etc)))
+        return shlex.join(unit.command(unit.environment()))
+
+    install_units_of_1_10(bare_machine)
+    (bare_machine.etc / "backup.env").touch()
+    (bare_machine.etc / "bucket.env").write_text("BUCKET_URL=s3://logs/a\nMETRICS_PORT=8201\n")
+    old_command = read_command()
+    run("upgrade")
+    assert read_command() == old_command.replace("--follow", "--follow --every 10")
+
+
+@pytest.mark.parametrize(
+    ("setting", "edited"),
+    [("ProtectSystem", "#ProtectSystem="), ("ExecStart", "ExecStart=/usr/bin/nice ")],
+)
+def test_upgrade_names_a_deleted_setting_and_a_wrapped_command(bare_machine, setting, edited):
+    install_units_of_1_10(bare_machine)
+    path = bare_machine.units / RELAY_UNIT
+    path.write_text(path.read_text().replace(f"\n{setting}=", f"\n{edited}"))
+    assert f"other values for {setting}." in run("upgrade").stderr
 
 
 def test_upgrade_keeps_the_user_and_names_other_edits(bare_machine):
