@@ -86,7 +86,7 @@ class HistoryBuilder:
 
 
 def digest(messages, first=1):
-    """Return the SHA-256 of entry lines, as specified in docs/internals/histories.md."""
+    """Return the SHA-256 of entry lines, as `ReadRecord` specifies."""
     lines = [
         f'{{"id":{entry_id},"message":{json.dumps(message, ensure_ascii=False)}}}\n'
         for entry_id, message in enumerate(messages, first)
