@@ -14,8 +14,13 @@ from tests.support.names import resolve_only_loopback
 NEW = "http://127.0.0.1:1"
 
 
+def node_id(url):
+    """Return the whole port, because two free ports can end with the same digits."""
+    return url.rpartition(":")[2]
+
+
 def row(url, *, vote=True, master=False, lag=0):
-    ids = {"url": url, "peer_url": url, "node_id": url[-4:]}
+    ids = {"url": url, "peer_url": url, "node_id": node_id(url)}
     return {**ids, "vote": vote, "master": master, "health": "HEALTHY", "lag": lag}
 
 
@@ -36,7 +41,7 @@ def _no_name_server(monkeypatch):
 
 
 def health(url, status="ok", role="secondary", **fields):
-    return json.dumps({"role": role, "status": status, "node_id": url[-4:], **fields}).encode()
+    return json.dumps({"role": role, "status": status, "node_id": node_id(url), **fields}).encode()
 
 
 @pytest.fixture
@@ -179,7 +184,7 @@ def test_remove_works_through_the_node_being_removed(node):
         result = node.run("members", "remove", node.url)
         assert result.exit_code == 0, result.stderr
         assert result.stdout.splitlines()[1].split("\t")[0] == other.url
-    assert request_lines(node)[1] == f"DELETE /members?node={node.url[-4:]}"
+    assert request_lines(node)[1] == f"DELETE /members?node={node_id(node.url)}"
 
 
 def test_remove_succeeds_if_only_the_removed_node_is_reachable(node):
