@@ -75,6 +75,16 @@ def _rank_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
     return sorted(find_groups(failed), key=lambda group: not group.is_held)
 
 
+def describe_counts(failed: Mapping[int, str]) -> str:
+    """Return, for example, "1 entry as failed and 3 as waiting"."""
+    failed_count = sum(group.has_failed for group in find_groups(failed))
+    waiting_count = len(failed) - failed_count
+    text = f"{format_count(failed_count, 'entry')} as failed"
+    if waiting_count:
+        text += f" and {waiting_count} as waiting"
+    return text
+
+
 def describe_failed_entries(
     node: NodeClient | None, failed: Mapping[int, str], count_max: int
 ) -> list[str]:

@@ -14,6 +14,7 @@ from replog.cli.consuming.blocking_entries import (
 from replog.cli.consuming.failed_entries import (
     advise_on_failed_entries,
     advise_on_full_list,
+    describe_counts,
     describe_failed_entries,
     describe_full_list,
     is_list_full,
@@ -112,8 +113,7 @@ def _diagnose_failed_entries(
 ) -> Iterator[Diagnosis]:
     name = consumer.name
     examples = "; ".join(describe_failed_entries(topic_source, consumer.failed, EXAMPLES_PER_KIND))
-    count = format_count(len(consumer.failed), "entry")
-    text = f"the consumer {name} has marked {count} as failed: {examples}"
+    text = f"the consumer {name} has marked {describe_counts(consumer.failed)}: {examples}"
     advice = advise_on_failed_entries(member.suggest, consumer)
     advice += f". To see all errors: {member.suggest('consumers', json=True)}"
     yield Diagnosis(member.url, text, advice, kind="consumers with failed entries")
