@@ -77,12 +77,16 @@ def _rank_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
 
 def describe_counts(failed: Mapping[int, str]) -> str:
     """Return, for example, "1 entry as failed and 3 as waiting"."""
+    total = format_count(len(failed), "entry")
+    if not all(failed.values()):  # Only the errors tell which entries wait.
+        return f"{total} as failed or waiting"
     failed_count = sum(group.has_failed for group in find_groups(failed))
     waiting_count = len(failed) - failed_count
-    text = f"{format_count(failed_count, 'entry')} as failed"
-    if waiting_count:
-        text += f" and {waiting_count} as waiting"
-    return text
+    if not waiting_count:
+        return f"{total} as failed"
+    if not failed_count:
+        return f"{total} as waiting"
+    return f"{format_count(failed_count, 'entry')} as failed and {waiting_count} as waiting"
 
 
 def describe_failed_entries(
