@@ -55,8 +55,8 @@ def offer_skip(suggest: Suggest, consumer: replog.Consumer) -> str:
             )
         statement = update_statement(consumer.name, old=checkpoint.row_value, new=str(entry_id))
         return (
-            f"To skip entry {entry_id} at the next retry (within about a minute), run this in "
-            f"the consumer's database: `{statement};`"
+            f"To skip entry {entry_id}, run this in the consumer's database, and a running "
+            f"consumer continues within about a minute: `{statement};`"
         )
     if is_list_full(consumer.failed):
         return "The entry cannot be marked as failed while that list is full"
