@@ -46,7 +46,7 @@ class FailedGroup:
     def describe(self, topic: str | None) -> str:
         name = f"entry {self.first_id}" + ("" if topic is None else f" of {printable(topic)}")
         if not self.error:  # Only the errors tell which entries wait.
-            return f"{name} is listed as failed ({describe_error(self.error)})"
+            return f"{name} is listed as failed or waiting ({describe_error(self.error)})"
         state = f"has failed ({describe_error(self.error)})" if self.has_failed else "is next"
         waiting = format_count(len(self.waiting_ids), "entry")
         return f"{name} {state}, with {waiting} waiting behind it"
