@@ -551,6 +551,7 @@ def test_upgrade_keeps_the_user_and_names_other_edits(bare_machine):
     result = run("upgrade")
     assert "other values for Environment." in result.stderr
     assert "hunter2" not in result.output
+    assert "delete" not in result.stderr, "the copy is the only record of the lost edit"
     assert path.read_text() == current
     assert Unit(path).setting("User") == "shop"
     assert Unit(path).setting("ReadWritePaths") == "/srv/shop"
