@@ -505,7 +505,9 @@ def install_units_of_1_10(machine):
 
 def test_upgrade_of_unedited_units_warns_of_nothing(bare_machine):
     install_units_of_1_10(bare_machine)
-    assert "warning" not in run("upgrade").stderr
+    notes = run("upgrade").stderr
+    assert "warning" not in notes
+    assert "you can delete" in notes
     assert not list(bare_machine.units.glob("*.d"))
 
 
