@@ -7,11 +7,15 @@ import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from functools import partial
 
 import pytest
 
+from replog import Client
+from replog.cli.output import ExitCode
 from tests.support.cluster import replog
 from tests.support.joined_cluster import JoinedCluster
+from tests.support.old_log import OldLog
 from tests.support.waiting import wait_until
 
 
@@ -61,6 +65,12 @@ def find(client, name, **fields):
     return None
 
 
+@contextmanager
+def sqlite_transaction(path):
+    with closing(sqlite3.connect(path)) as database, database:
+        yield database
+
+
 @pytest.mark.parametrize("name", ["steady", pytest.param("failover", marks=pytest.mark.slow)])
 def test_printed_skip_moves_a_blocked_consumer_only_once(cluster, client, name):
     receiver = Receiver({2})
@@ -83,11 +93,7 @@ def test_printed_skip_moves_a_blocked_consumer_only_once(cluster, client, name):
 
 
 def test_printed_statement_moves_an_exactly_once_consumer_only_once(cluster, client, tmp_path):
-    @contextmanager
-    def transaction():
-        with closing(sqlite3.connect(tmp_path / "stock.db")) as database, database:
-            yield database
-
+    transaction = partial(sqlite_transaction, tmp_path / "stock.db")
     receiver = Receiver({2})
     with running(client.consume_exactly_once, "stock", receiver, transaction=transaction):
         wait_until(lambda: find(client, "stock", stuck_id=2), "it is blocked")
@@ -118,3 +124,89 @@ def test_outage_is_repaired_in_order_after_an_undone_dismissal(cluster, client, 
         assert cluster.run("consumers", "retry", name, "--all").returncode == 0
         wait_until(lambda: find(client, name, failed={}), "all are delivered")
     assert receiver.accepted_ids == [1, 2, 3, 4]
+
+
+# --- after a trim -------------------------------------------------------------------------------
+
+LAST_ID = 12
+FIRST_KEPT_ID = 5
+
+
+@pytest.fixture
+def old_cluster(tmp_path):
+    with JoinedCluster(tmp_path) as cluster:
+        OldLog(entries=LAST_ID, segments=3, users=1, epochs=1).install(cluster.node.values())
+        cluster.wait_healthy()
+        yield cluster
+
+
+def trim(cluster):
+    assert cluster.run("trim", "--to", str(FIRST_KEPT_ID), "--yes").returncode == 0
+
+    def first_ids():
+        return {
+            cluster.request(name, "GET", "/health").json()["first_id"] for name in cluster.nodes
+        }
+
+    wait_until(lambda: first_ids() == {FIRST_KEPT_ID}, "every node has trimmed its log")
+
+
+def test_retry_fails_for_deleted_entries_and_delivers_the_others(old_cluster):
+    receiver = Receiver({2, 3, 6})
+    settings = old_cluster.create_token("hook", "read,consume")
+    with (
+        Client(
+            settings["REPLOG_URL"], token=settings["REPLOG_TOKEN"], ca=settings["REPLOG_CA"]
+        ) as client,
+        running(client.consume, "hook", receiver, tries=1),
+    ):
+        wait_until(lambda: find(client, "hook", handled_id=LAST_ID), "all have been attempted")
+        trim(old_cluster)
+        receiver.refused_ids.clear()
+        receiver.accepted_ids.clear()
+        for selection in ("2", "--all"):
+            retried = replog("consumers", "retry", "hook", selection, settings=settings)
+            assert retried.returncode == ExitCode.NOT_FOUND, retried.stderr
+        assert "will retry entry 6" in retried.stderr
+        wait_until(lambda: [*find(client, "hook").failed] == [2, 3], "only entry 6 leaves the list")
+        [dismiss] = re.findall(r"(consumers dismiss .*)`", retried.stderr)
+        assert replog(*shlex.split(dismiss), settings=settings).returncode == 0
+        assert find(client, "hook").failed == {}
+    assert receiver.accepted_ids == [6]
+
+
+@pytest.mark.slow
+def test_running_consumer_still_retries_the_deleted_entries_of_a_held_topic(old_cluster):
+    receiver = Receiver({2})
+    options = {"topic": "user-0", "order_per_topic": True}
+    with old_cluster.client() as client, running(client.consume, "hook", receiver, **options):
+        wait_until(lambda: find(client, "hook", handled_id=LAST_ID), "all entries are listed")
+        trim(old_cluster)
+        assert old_cluster.run("consumers", "retry", "hook", "2").returncode == 0
+        receiver.refused_ids.clear()
+        wait_until(lambda: find(client, "hook", failed={}), "all are delivered")
+    assert receiver.accepted_ids == [2, 4, 6, 8, 10, 12]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_exactly_once", [False, True])
+def test_printed_reset_moves_a_consumer_that_a_deleted_entry_blocks(
+    old_cluster, tmp_path, is_exactly_once
+):
+    receiver = Receiver({2})
+    with old_cluster.client() as client:
+        consume = partial(client.consume, tries=None)
+        if is_exactly_once:
+            transaction = partial(sqlite_transaction, tmp_path / "stock.db")
+            consume = partial(client.consume_exactly_once, transaction=transaction)
+        with running(consume, "stock", receiver):
+            wait_until(lambda: find(client, "stock", stuck_id=2), "it is blocked")
+            trim(old_cluster)
+            refused = old_cluster.run("consumers", "set", "stock", "--skip", "2")
+            assert refused.returncode == 1
+            [command] = re.findall(r"(consumers set stock --from .*)`", refused.stderr)
+            assert command in old_cluster.run("consumers").stderr
+            reset = old_cluster.run(*shlex.split(command))
+            assert f"stock continues from entry {FIRST_KEPT_ID}" in reset.stderr
+            wait_until(lambda: find(client, "stock", handled_id=LAST_ID), "it has caught up")
+    assert receiver.accepted_ids == [1, *range(FIRST_KEPT_ID, LAST_ID + 1)]

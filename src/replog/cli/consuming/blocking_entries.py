@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import replog
+from replog.cli.consuming.deleted_entries import count_deleted_backlog, offer_restart_at_first_entry
 from replog.cli.consuming.failed_entries import Suggest, is_list_full
 from replog.core.text import printable
 
@@ -34,19 +35,28 @@ def describe_last_error(consumer: replog.Consumer) -> str | None:
     return f"entry {consumer.stuck_id}"
 
 
-def advise_on_blocking_entry(suggest: Suggest, consumer: replog.Consumer) -> str:
-    is_running = bool(consumer.holder) and not consumer.is_silent
-    when = "by itself" if is_running else "when it starts"
-    return f"fix the cause; the consumer retries {when}. {offer_skip(suggest, consumer)}"
+def advise_on_blocking_entry(suggest: Suggest, consumer: replog.Consumer, first_id: int) -> str:
+    offer = offer_skip(suggest, consumer, first_id)
+    if consumer.holder and not consumer.is_silent:
+        return f"fix the cause; the consumer retries by itself. {offer}"
+    if count_deleted_backlog(consumer, first_id):
+        return f"the consumer fails when it starts. {offer}"
+    return f"fix the cause; the consumer retries when it starts. {offer}"
 
 
-def offer_skip(suggest: Suggest, consumer: replog.Consumer) -> str:
-    """Say how a blocked consumer can continue without its entry, or why it should not."""
+def offer_skip(suggest: Suggest, consumer: replog.Consumer, first_id: int) -> str:
+    """Say how a blocked consumer can continue without its entry, or why it should not.
+
+    Args:
+        first_id: the first entry that the log still has.
+    """
     from replog.client.consumer.checkpoint_table import update_statement
     from replog.client.consumer.waiting import parse_waiting
 
     entry_id = consumer.stuck_id
     assert entry_id is not None, consumer
+    if count_deleted_backlog(consumer, first_id):
+        return offer_restart_at_first_entry(suggest, consumer, first_id)
     if checkpoint := find_own_checkpoint(consumer):
         if checkpoint.row_value is None:
             return (

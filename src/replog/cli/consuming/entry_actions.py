@@ -8,6 +8,11 @@ from typing import Literal
 
 import replog
 from replog.cli.consuming.blocking_entries import advise_on_blocking_entry, blocking_error
+from replog.cli.consuming.deleted_entries import (
+    explain_lost_entries,
+    find_lost_ids,
+    without_entries,
+)
 from replog.cli.consuming.failed_entries import (
     advise_on_full_list,
     describe_error,
@@ -41,6 +46,22 @@ def select_entries(node: NodeClient, consumer: replog.Consumer, given_ids: list[
 
 
 def retry_entries(node: NodeClient, consumer: replog.Consumer, ids: list[int]) -> str:
+    """Request the retries of the entries that still exist, and fail if any other was selected.
+
+    A request for a deleted entry would only remove it from the list, which looks like a delivery.
+    """
+    lost_ids = find_lost_ids(consumer, node.health().first_id)
+    retriable = without_entries(consumer, lost_ids)
+    selected_lost_ids = [entry_id for entry_id in ids if entry_id in lost_ids]
+    if selected_lost_ids:
+        if other_ids := [entry_id for entry_id in ids if entry_id not in lost_ids]:
+            result = _request_retries(node, retriable, other_ids)
+            print_note(f"{consumer.name} {result}")
+        fail(explain_lost_entries(node.suggest, consumer, selected_lost_ids), ExitCode.NOT_FOUND)
+    return _request_retries(node, retriable, ids)
+
+
+def _request_retries(node: NodeClient, consumer: replog.Consumer, ids: list[int]) -> str:
     """Request the retries from the oldest to the newest, which keeps each topic's order."""
     if len(ids) == 1:
         [entry_id] = ids
@@ -178,7 +199,8 @@ def _explain_blocking_entry(node: NodeClient, consumer: replog.Consumer, entry_i
     if is_list_full(consumer.failed):
         advice = advise_on_full_list(node.suggest, name, consumer.failed)
         return f"{state}: {describe_full_list(name, entry_id)}; {advice}"
-    return f"{state}: {advise_on_blocking_entry(node.suggest, consumer)}"
+    advice = advise_on_blocking_entry(node.suggest, consumer, node.health().first_id)
+    return f"{state}: {advice}"
 
 
 def _explain_unlisted_entry(node: NodeClient, consumer: replog.Consumer, entry_id: int) -> str:
@@ -192,6 +214,8 @@ def _explain_unlisted_entry(node: NodeClient, consumer: replog.Consumer, entry_i
             f"entry {entry_id} is not marked as failed: {name} has only processed the entries up "
             f"to {consumer.handled_id}{blocked}. `{node.suggest('consumers')}` shows its state"
         )
+    if entry_id < node.health().first_id:
+        return f"entry {entry_id} is not marked as failed, and it has been deleted from the log"
     replay = node.suggest("consumers", "set", name, from_=str(entry_id))
     return (
         f"entry {entry_id} is not marked as failed: {name} has processed, skipped or dismissed it. "

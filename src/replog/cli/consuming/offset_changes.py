@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import replog
 from replog.cli.consuming.blocking_entries import find_own_checkpoint, offer_skip
+from replog.cli.consuming.deleted_entries import count_deleted_backlog, offer_restart_at_first_entry
 from replog.cli.nodes.node_client import REQUEST_TIMEOUT_S, NodeClient
 from replog.cli.output import ExitCode, fail, format_count, print_note
 from replog.cli.reading.positions import parse_position
@@ -57,7 +58,7 @@ def set_offset(
     else:
         next_id = before.handled_id + 1
     result = f"continues from entry {next_id}"
-    if before is not None and find_own_checkpoint(before):
+    if before is not None and _keeps_its_checkpoint(node, before, next_id):
         print_note(f"warning: {_explain_own_checkpoint(node, before)}")
         result = f"has the offset {next_id - 1} in the cluster, but continues from its checkpoint"
         # The entry would keep blocking the consumer, and no retry could take it off the list.
@@ -68,6 +69,17 @@ def set_offset(
     failed = dict.fromkeys(failed_ids, LISTED_BY_OPERATOR) | (before.failed if before else {})
     _put_at_master(node, name, {"handled_id": next_id - 1, "failed": failed})
     return f"{result}, with {format_count(len(failed), 'entry')} failed"
+
+
+def _keeps_its_checkpoint(node: NodeClient, consumer: StoredConsumer, next_id: int) -> bool:
+    """Return whether the consumer is known to ignore a reset to `next_id`.
+
+    One with its own checkpoint only follows a reset that passes over the deleted entries.
+    """
+    if not find_own_checkpoint(consumer):
+        return False
+    first_id = node.health().first_id
+    return not (count_deleted_backlog(consumer, first_id) and next_id == first_id)
 
 
 def _print_undo_of_reset(
@@ -86,10 +98,8 @@ def _print_undo_of_reset(
 
 
 def _explain_own_checkpoint(node: NodeClient, consumer: StoredConsumer) -> str:
-    return (
-        f"{consumer.name} keeps its own checkpoint, so this command does not move it. "
-        f"{offer_skip(node.suggest, consumer)}"
-    )
+    offer = offer_skip(node.suggest, consumer, node.health().first_id)
+    return f"{consumer.name} keeps its own checkpoint, so this command does not move it. {offer}"
 
 
 def skip_entry(node: NodeClient, name: str, before: StoredConsumer | None, entry_id: int) -> str:
@@ -98,6 +108,11 @@ def skip_entry(node: NodeClient, name: str, before: StoredConsumer | None, entry
         fail(_explain_own_checkpoint(node, before), ExitCode.ENVIRONMENT)
     try:
         _put_at_master(node, name, {"handled_id": entry_id, "skip_stuck": True})
+    except replog.TrimmedError as error:
+        if before is None or not count_deleted_backlog(before, error.first_id or 1):
+            raise
+        offer = offer_restart_at_first_entry(node.suggest, before, error.first_id or 1)
+        fail(f"entry {entry_id} cannot be marked as failed. {offer}", ExitCode.ENVIRONMENT)
     except replog.RequestError as error:
         if error.problem.name == "skip-refused":
             fail(printable(error.problem.detail), ExitCode.ENVIRONMENT)

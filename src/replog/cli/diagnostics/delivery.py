@@ -11,6 +11,12 @@ from replog.cli.consuming.blocking_entries import (
     describe_last_error,
     offer_skip,
 )
+from replog.cli.consuming.deleted_entries import (
+    count_deleted_backlog,
+    explain_lost_entries,
+    find_lost_ids,
+    without_entries,
+)
 from replog.cli.consuming.failed_entries import (
     advise_on_failed_entries,
     advise_on_full_list,
@@ -66,20 +72,22 @@ def diagnose_consumers(
             topic_source = node if index < EXAMPLES_PER_KIND else None
             yield from _diagnose_failed_entries(member, consumer, topic_source)
     for consumer in others:
-        if consumer.handled_id + 1 < member.health.first_id:
+        deleted_count = count_deleted_backlog(consumer, member.health.first_id)
+        if deleted_count:
             yield _diagnose_deleted_entries(member, consumer)
         if consumer.lag and (consumer.is_silent or not consumer.holder):
             finding = _diagnose_stopped(member, consumer)
             # A scheduled job that an entry blocks is stopped at almost every check.
             is_exempt = consumer.name in allowed_stopped and consumer.stuck_id is None
-            if is_strict and not is_exempt:
+            # The age of a deleted entry is unknown, and its loss already needs action.
+            if is_strict and not is_exempt and not deleted_count:
                 finding = _escalate_if_overdue(finding, consumer, first_recent_id)
             yield finding
         elif last_error := describe_last_error(consumer):
             yield Diagnosis(
                 member.url,
                 f"the consumer {consumer.name} is stuck on {last_error}",
-                advise_on_blocking_entry(member.suggest, consumer),
+                advise_on_blocking_entry(member.suggest, consumer, member.health.first_id),
                 needs_no_action=not is_strict,
                 kind="stuck consumers",
             )
@@ -114,7 +122,14 @@ def _diagnose_failed_entries(
     name = consumer.name
     examples = "; ".join(describe_failed_entries(topic_source, consumer.failed, EXAMPLES_PER_KIND))
     text = f"the consumer {name} has marked {describe_counts(consumer.failed)}: {examples}"
-    advice = advise_on_failed_entries(member.suggest, consumer)
+    lost_ids = find_lost_ids(consumer, member.health.first_id)
+    retriable = without_entries(consumer, lost_ids)
+    remedies = []
+    if lost_ids:
+        remedies.append(explain_lost_entries(member.suggest, consumer, lost_ids))
+    if retriable.failed:
+        remedies.append(advise_on_failed_entries(member.suggest, retriable))
+    advice = "\n  ".join(remedies)
     advice += f". To see all errors: {member.suggest('consumers', json=True)}"
     yield Diagnosis(member.url, text, advice, kind="consumers with failed entries")
     if is_list_full(consumer.failed):
@@ -137,14 +152,17 @@ def _diagnose_deleted_entries(member: ProbedNode, consumer: replog.Consumer) -> 
 
 
 def _diagnose_stopped(member: ProbedNode, consumer: replog.Consumer) -> Diagnosis:
+    first_id = member.health.first_id
     delete = member.suggest("consumers", "delete", consumer.name)
     advice = f"start it. If it is no longer needed, delete it with its offset: {delete}"
     if consumer.name in member.details.settings.get("keep_for", "").split(","):
         advice = "start it, or remove it from keep_for on all nodes before you delete it"
     if last_error := describe_last_error(consumer):
-        advice += f"\n  it was stuck on {last_error}. {offer_skip(member.suggest, consumer)}"
+        offer = offer_skip(member.suggest, consumer, first_id)
+        advice += f"\n  it was stuck on {last_error}. {offer}"
     since = f" since {consumer.holder} stopped responding" if consumer.is_silent else ""
-    backlog = f"{format_count(consumer.lag, 'entry')} left to process"
+    retained_count = consumer.lag - count_deleted_backlog(consumer, first_id)
+    backlog = f"{format_count(retained_count, 'entry')} left to process"
     return Diagnosis(
         member.url,
         f"the consumer {consumer.name} is not running{since}, with {backlog}",
