@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import replog
 from replog.cli.consuming.deleted_entries import count_deleted_backlog, offer_restart_at_first_entry
-from replog.cli.consuming.failed_entries import Suggest, is_list_full
+from replog.cli.consuming.failed_entries import Suggest, is_list_full, is_running
 from replog.core.text import printable
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def describe_last_error(consumer: replog.Consumer) -> str | None:
 
 def advise_on_blocking_entry(suggest: Suggest, consumer: replog.Consumer, first_id: int) -> str:
     offer = offer_skip(suggest, consumer, first_id)
-    if consumer.holder and not consumer.is_silent:
+    if is_running(consumer):
         return f"fix the cause; the consumer retries by itself. {offer}"
     if count_deleted_backlog(consumer, first_id):
         return f"the consumer fails when it starts. {offer}"

@@ -5,11 +5,13 @@
 
 from __future__ import annotations
 
-from msgspec import structs
-
 import replog
-from replog.cli.consuming.failed_entries import Suggest, find_held_groups
-from replog.cli.output import format_count
+from replog.cli.consuming.failed_entries import (
+    Suggest,
+    advise_on_full_list,
+    find_held_groups,
+    is_running,
+)
 from replog.cli.reading.selection import backup_search_advice
 
 
@@ -20,10 +22,13 @@ def count_deleted_backlog(consumer: replog.Consumer, first_id: int) -> int:
 
 def offer_restart_at_first_entry(suggest: Suggest, consumer: replog.Consumer, first_id: int) -> str:
     command = suggest("consumers", "set", consumer.name, from_="start")
-    return (
-        f"The entries up to {first_id - 1} have been deleted, and the consumer cannot read them "
-        f"again. To give them up, and continue from entry {first_id}: `{command}`"
-    )
+    state = f"The entries up to {first_id - 1} have been deleted from the log"
+    if is_running(consumer):
+        state += (
+            ". If you fix the cause without restarting the consumer, it still delivers those that "
+            "it has already read"
+        )
+    return f"{state}. To give them all up, and continue from entry {first_id}: `{command}`"
 
 
 def find_lost_ids(consumer: replog.Consumer, first_id: int) -> list[int]:
@@ -32,27 +37,36 @@ def find_lost_ids(consumer: replog.Consumer, first_id: int) -> list[int]:
     A running consumer with `--order-per-topic` still has its listed entries in memory. Only a
     waiting entry shows that it has this option.
     """
-    is_running = bool(consumer.holder) and not consumer.is_silent
-    if is_running and find_held_groups(consumer.failed):
+    if is_running(consumer) and find_held_groups(consumer.failed):
         return []
     return sorted(entry_id for entry_id in consumer.failed if entry_id < first_id)
 
 
 def without_entries(consumer: replog.Consumer, ids: list[int]) -> replog.Consumer:
     """Return the consumer as it will be once these entries have left its list."""
+    from msgspec import structs
+
     failed = {entry_id: error for entry_id, error in consumer.failed.items() if entry_id not in ids}
     return structs.replace(consumer, failed=failed)
 
 
 def explain_lost_entries(suggest: Suggest, consumer: replog.Consumer, lost_ids: list[int]) -> str:
+    subject = f"entry {lost_ids[0]} was"
+    if len(lost_ids) > 1:
+        subject = f"{len(lost_ids)} listed entries, up to entry {lost_ids[-1]}, were"
+    state = f"{subject} deleted from the log, so no retry can be requested"
+    if is_running(consumer):
+        state += f". If {consumer.name} runs with --order-per-topic, it still retries by itself"
     dismiss = suggest("consumers", "dismiss", consumer.name, *lost_ids)
-    state = (
-        f"{consumer.name} cannot read {format_count(len(lost_ids), 'listed entry')} again, "
-        f"because the log was trimmed past entry {lost_ids[-1]}"
-    )
-    if consumer.holder and not consumer.is_silent:
-        state += ". With --order-per-topic, it keeps retrying from memory until it stops"
     return (
-        f"{state}. Its next start removes deleted entries from the list. "
-        f"{backup_search_advice({})}. To give them up now: `{dismiss}`"
+        f"{state}. The next start or reset of {consumer.name} drops deleted entries from its list. "
+        f"{backup_search_advice({})}. To drop them now: `{dismiss}`"
     )
+
+
+def advise_on_trimmed_full_list(suggest: Suggest, consumer: replog.Consumer, first_id: int) -> str:
+    """Like `advise_on_full_list`, but deleted entries are the first to be given up."""
+    if lost_ids := find_lost_ids(consumer, first_id):
+        dismiss = suggest("consumers", "dismiss", consumer.name, *lost_ids)
+        return f"to free the list, give up the entries that were deleted from the log: `{dismiss}`"
+    return advise_on_full_list(suggest, consumer.name, consumer.failed)

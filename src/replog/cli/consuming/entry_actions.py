@@ -9,16 +9,17 @@ from typing import Literal
 import replog
 from replog.cli.consuming.blocking_entries import advise_on_blocking_entry, blocking_error
 from replog.cli.consuming.deleted_entries import (
+    advise_on_trimmed_full_list,
     explain_lost_entries,
     find_lost_ids,
     without_entries,
 )
 from replog.cli.consuming.failed_entries import (
-    advise_on_full_list,
     describe_error,
     describe_full_list,
     find_groups,
     is_list_full,
+    is_running,
 )
 from replog.cli.consuming.offset_changes import print_undo
 from replog.cli.nodes.node_client import NodeClient
@@ -51,32 +52,34 @@ def retry_entries(node: NodeClient, consumer: replog.Consumer, ids: list[int]) -
     A request for a deleted entry would only remove it from the list, which looks like a delivery.
     """
     lost_ids = find_lost_ids(consumer, node.health().first_id)
-    retriable = without_entries(consumer, lost_ids)
     selected_lost_ids = [entry_id for entry_id in ids if entry_id in lost_ids]
     if selected_lost_ids:
         if other_ids := [entry_id for entry_id in ids if entry_id not in lost_ids]:
-            result = _request_retries(node, retriable, other_ids)
+            result = _request_retries(node, consumer, other_ids, lost_ids)
             print_note(f"{consumer.name} {result}")
         fail(explain_lost_entries(node.suggest, consumer, selected_lost_ids), ExitCode.NOT_FOUND)
-    return _request_retries(node, retriable, ids)
+    return _request_retries(node, consumer, ids, lost_ids)
 
 
-def _request_retries(node: NodeClient, consumer: replog.Consumer, ids: list[int]) -> str:
+def _request_retries(
+    node: NodeClient, consumer: replog.Consumer, ids: list[int], lost_ids: list[int]
+) -> str:
     """Request the retries from the oldest to the newest, which keeps each topic's order."""
+    retriable = without_entries(consumer, lost_ids)
     if len(ids) == 1:
         [entry_id] = ids
         with _explaining_unlisted_entry(node, consumer, entry_id):
             node.client.retry_failed(consumer.name, entry_id)
-        for group in find_groups(consumer.failed):
+        for group in find_groups(retriable.failed):
             if entry_id in group.waiting_ids:
                 return f"will retry entry {group.first_id}, for which entry {entry_id} waits"
         return f"will retry entry {entry_id}"
     # A request for a waiting entry would only attempt the first entry of its topic once more.
-    waiting_ids = _find_waiting_ids(consumer, ids)
+    waiting_ids = _find_waiting_ids(retriable, ids)
     first_ids = [entry_id for entry_id in ids if entry_id not in waiting_ids]
     count = _send_in_order(node, "retry", consumer.name, first_ids)
     result = f"will retry {format_count(count, 'entry')}"
-    if consumer.is_silent or not consumer.holder:
+    if not is_running(consumer):
         result += " when it starts"
     if waiting_ids:
         result += f", and then deliver {format_count(len(waiting_ids), 'waiting entry')}"
@@ -196,10 +199,11 @@ def _explain_blocking_entry(node: NodeClient, consumer: replog.Consumer, entry_i
     name = consumer.name
     error = describe_error(blocking_error(consumer))
     state = f"entry {entry_id} is blocking {name} ({error}), and is not marked as failed"
+    first_id = node.health().first_id
     if is_list_full(consumer.failed):
-        advice = advise_on_full_list(node.suggest, name, consumer.failed)
+        advice = advise_on_trimmed_full_list(node.suggest, consumer, first_id)
         return f"{state}: {describe_full_list(name, entry_id)}; {advice}"
-    advice = advise_on_blocking_entry(node.suggest, consumer, node.health().first_id)
+    advice = advise_on_blocking_entry(node.suggest, consumer, first_id)
     return f"{state}: {advice}"
 
 

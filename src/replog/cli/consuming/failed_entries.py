@@ -52,6 +52,10 @@ class FailedGroup:
         return f"{name} {state}, with {waiting} waiting behind it"
 
 
+def is_running(consumer: replog.Consumer) -> bool:
+    return bool(consumer.holder) and not consumer.is_silent
+
+
 def describe_error(error: str | None) -> str:
     return printable(error or "") or "no error is shown"
 
@@ -151,11 +155,10 @@ def advise_on_failed_entries(suggest: Suggest, consumer: replog.Consumer) -> str
             "fix the cause. The consumer retries when it next starts, or with --order-per-topic by "
             f"itself. {actions}"
         )
-    is_running = bool(consumer.holder) and not consumer.is_silent
     start = "start the consumer with --order-per-topic"
     if not group.has_failed:
-        return "the consumer attempts it by itself" if is_running else start
-    remedy = "; the consumer retries by itself" if is_running else f", and {start}"
+        return "the consumer attempts it by itself" if is_running(consumer) else start
+    remedy = "; the consumer retries by itself" if is_running(consumer) else f", and {start}"
     return f"fix the cause{remedy}. {actions}"
 
 

@@ -89,8 +89,16 @@ def _print_undo_of_reset(
         print_undo(node, f"{name} is a new consumer", "delete", name)
         return
     old_id = str(before.handled_id + 1)
-    print_undo(node, f"the next entry of {name} was {old_id}", "set", name, from_=old_id)
-    if any(entry_id < next_id for entry_id in before.failed):
+    state = f"the next entry of {name} was {old_id}"
+    first_id = node.health().first_id
+    if count_deleted_backlog(before, first_id):
+        print_note(f"{state}. It has been deleted, so this reset cannot be undone")
+    else:
+        print_undo(node, state, "set", name, from_=old_id)
+    if deleted_count := sum(entry_id < first_id for entry_id in before.failed):
+        entries = format_count(deleted_count, "deleted entry")
+        print_note(f"warning: {name} drops {entries} from its list of failed entries")
+    if any(first_id <= entry_id < next_id for entry_id in before.failed):
         print_note(
             f"{name} keeps its failed and waiting entries, and still attempts them. "
             f"`{node.suggest('consumers')}` shows how to dismiss them"

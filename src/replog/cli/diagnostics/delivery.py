@@ -12,6 +12,7 @@ from replog.cli.consuming.blocking_entries import (
     offer_skip,
 )
 from replog.cli.consuming.deleted_entries import (
+    advise_on_trimmed_full_list,
     count_deleted_backlog,
     explain_lost_entries,
     find_lost_ids,
@@ -19,11 +20,11 @@ from replog.cli.consuming.deleted_entries import (
 )
 from replog.cli.consuming.failed_entries import (
     advise_on_failed_entries,
-    advise_on_full_list,
     describe_counts,
     describe_failed_entries,
     describe_full_list,
     is_list_full,
+    is_running,
 )
 from replog.cli.diagnostics.diagnosis import EXAMPLES_PER_KIND, Diagnosis
 from replog.cli.diagnostics.probing import ProbedNode, fetch_first_recent_id, list_consumers
@@ -75,7 +76,7 @@ def diagnose_consumers(
         deleted_count = count_deleted_backlog(consumer, member.health.first_id)
         if deleted_count:
             yield _diagnose_deleted_entries(member, consumer)
-        if consumer.lag and (consumer.is_silent or not consumer.holder):
+        if consumer.lag and not is_running(consumer):
             finding = _diagnose_stopped(member, consumer)
             # A scheduled job that an entry blocks is stopped at almost every check.
             is_exempt = consumer.name in allowed_stopped and consumer.stuck_id is None
@@ -136,7 +137,7 @@ def _diagnose_failed_entries(
         yield Diagnosis(
             member.url,
             describe_full_list(name, consumer.stuck_id),
-            advise_on_full_list(member.suggest, name, consumer.failed),
+            advise_on_trimmed_full_list(member.suggest, consumer, member.health.first_id),
             kind="consumers whose list of failed entries is full",
         )
 
@@ -154,14 +155,16 @@ def _diagnose_deleted_entries(member: ProbedNode, consumer: replog.Consumer) -> 
 def _diagnose_stopped(member: ProbedNode, consumer: replog.Consumer) -> Diagnosis:
     first_id = member.health.first_id
     delete = member.suggest("consumers", "delete", consumer.name)
-    advice = f"start it. If it is no longer needed, delete it with its offset: {delete}"
+    deleted_count = count_deleted_backlog(consumer, first_id)
+    start = "skip the deleted entries, and then start it" if deleted_count else "start it"
+    advice = f"{start}. If it is no longer needed, delete it with its offset: {delete}"
     if consumer.name in member.details.settings.get("keep_for", "").split(","):
-        advice = "start it, or remove it from keep_for on all nodes before you delete it"
+        advice = f"{start}, or remove it from keep_for on all nodes before you delete it"
     if last_error := describe_last_error(consumer):
         offer = offer_skip(member.suggest, consumer, first_id)
         advice += f"\n  it was stuck on {last_error}. {offer}"
     since = f" since {consumer.holder} stopped responding" if consumer.is_silent else ""
-    retained_count = consumer.lag - count_deleted_backlog(consumer, first_id)
+    retained_count = consumer.lag - deleted_count
     backlog = f"{format_count(retained_count, 'entry')} left to process"
     return Diagnosis(
         member.url,
