@@ -24,10 +24,7 @@ def offer_restart_at_first_entry(suggest: Suggest, consumer: replog.Consumer, fi
     command = suggest("consumers", "set", consumer.name, from_="start")
     state = f"The entries up to {first_id - 1} have been deleted from the log"
     if is_running(consumer):
-        state += (
-            ". If you fix the cause without restarting the consumer, it still delivers those that "
-            "it has already read"
-        )
+        state += ". Until a restart or a reset, the consumer can deliver those that it has read"
     return f"{state}. To give them all up, and continue from entry {first_id}: `{command}`"
 
 
@@ -55,18 +52,26 @@ def explain_lost_entries(suggest: Suggest, consumer: replog.Consumer, lost_ids: 
     if len(lost_ids) > 1:
         subject = f"{len(lost_ids)} listed entries, up to entry {lost_ids[-1]}, were"
     state = f"{subject} deleted from the log, so no retry can be requested"
+    when = "at its next start"
     if is_running(consumer):
         state += f". If {consumer.name} runs with --order-per-topic, it still retries by itself"
+        when += " or reset"
     dismiss = suggest("consumers", "dismiss", consumer.name, *lost_ids)
     return (
-        f"{state}. The next start or reset of {consumer.name} drops deleted entries from its list. "
+        f"{state}. The consumer drops deleted entries from its list {when}. "
         f"{backup_search_advice({})}. To drop them now: `{dismiss}`"
     )
 
 
 def advise_on_trimmed_full_list(suggest: Suggest, consumer: replog.Consumer, first_id: int) -> str:
-    """Like `advise_on_full_list`, but deleted entries are the first to be given up."""
-    if lost_ids := find_lost_ids(consumer, first_id):
-        dismiss = suggest("consumers", "dismiss", consumer.name, *lost_ids)
-        return f"to free the list, give up the entries that were deleted from the log: `{dismiss}`"
-    return advise_on_full_list(suggest, consumer.name, consumer.failed)
+    """Like `advise_on_full_list`, but the commands name no entry that `retry` would refuse."""
+    retriable = without_entries(consumer, find_lost_ids(consumer, first_id))
+    if retriable.failed:
+        return advise_on_full_list(suggest, consumer.name, retriable.failed)
+    if not is_running(consumer):
+        return "start the consumer, which drops the listed entries, because all have been deleted"
+    dismiss = suggest("consumers", "dismiss", consumer.name, all=True)
+    return (
+        "all listed entries have been deleted. If the consumer runs with --order-per-topic, fix "
+        f"the cause, and it still delivers them. To give them up: `{dismiss}`"
+    )

@@ -98,14 +98,14 @@ def dismiss_entries(
         [entry_id] = ids
         if entry_id in consumer.failed:
             state = f"entry {entry_id} had failed ({describe_error(consumer.failed[entry_id])})"
-            print_undo(node, state, "set", name, failed=ids)
+            _print_undo_of_dismissal(node, name, state, ids)
         with _explaining_unlisted_entry(node, consumer, entry_id):
             node.client.dismiss_failed(name, entry_id)
         result = f"has dismissed entry {entry_id}"
     else:
         error = describe_error(consumer.failed[ids[0]])
         state = f"{len(ids)} entries had failed or waited, starting with entry {ids[0]} ({error})"
-        print_undo(node, state, "set", name, failed=ids)
+        _print_undo_of_dismissal(node, name, state, ids)
         # Safety: the oldest goes last. Until then it holds back the others, so none is attempted.
         count = _send_in_order(node, "dismiss", name, ids[::-1])
         if with_waiting and count < len(ids):
@@ -115,6 +115,17 @@ def dismiss_entries(
     if waiting_ids and not with_waiting:
         result += f", and will deliver the {format_count(len(waiting_ids), 'entry')} that waited"
     return result
+
+
+def _print_undo_of_dismissal(node: NodeClient, name: str, state: str, ids: list[int]) -> None:
+    first_id = node.health().first_id
+    retained_ids = [entry_id for entry_id in ids if entry_id >= first_id]
+    if retained_ids != ids:
+        state += f". The entries before {first_id} have been deleted, and cannot be listed again"
+    if retained_ids:
+        print_undo(node, state, "set", name, failed=retained_ids)
+    else:
+        print_note(state)
 
 
 def _find_waiting_ids(consumer: replog.Consumer, ids: list[int]) -> set[int]:

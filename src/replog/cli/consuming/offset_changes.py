@@ -5,6 +5,7 @@ from __future__ import annotations
 import replog
 from replog.cli.consuming.blocking_entries import find_own_checkpoint, offer_skip
 from replog.cli.consuming.deleted_entries import count_deleted_backlog, offer_restart_at_first_entry
+from replog.cli.consuming.failed_entries import is_running
 from replog.cli.nodes.node_client import REQUEST_TIMEOUT_S, NodeClient
 from replog.cli.output import ExitCode, fail, format_count, print_note
 from replog.cli.reading.positions import parse_position
@@ -50,54 +51,52 @@ def set_offset(
     failed_ids: list[int],
 ) -> str:
     """Set the offset, add failed entries, or both."""
+    first_id = node.health().first_id
     if first is not None:
         next_id = resolve_start_option(node, first, "--from")
-        _print_undo_of_reset(node, name, before, next_id)
+        _print_undo_of_reset(node, name, before, next_id, first_id)
     elif before is None:
         fail(f"there is no consumer {name}: add --from to create it", ExitCode.NOT_FOUND)
     else:
         next_id = before.handled_id + 1
     result = f"continues from entry {next_id}"
-    if before is not None and _keeps_its_checkpoint(node, before, next_id):
-        print_note(f"warning: {_explain_own_checkpoint(node, before)}")
+    if before is not None and _keeps_its_checkpoint(before, next_id, first_id):
+        print_note(f"warning: {_explain_own_checkpoint(node, before, first_id)}")
         result = f"has the offset {next_id - 1} in the cluster, but continues from its checkpoint"
         # The entry would keep blocking the consumer, and no retry could take it off the list.
         failed_ids = [entry_id for entry_id in failed_ids if entry_id != before.stuck_id]
-    if not failed_ids:
+    if failed_ids:
+        failed = dict.fromkeys(failed_ids, LISTED_BY_OPERATOR) | (before.failed if before else {})
+        _put_at_master(node, name, {"handled_id": next_id - 1, "failed": failed})
+        result += f", with {format_count(len(failed), 'entry')} failed"
+    else:
         node.client.set_consumer(name, next_id)
-        return result
-    failed = dict.fromkeys(failed_ids, LISTED_BY_OPERATOR) | (before.failed if before else {})
-    _put_at_master(node, name, {"handled_id": next_id - 1, "failed": failed})
-    return f"{result}, with {format_count(len(failed), 'entry')} failed"
+    _warn_of_dropped_entries(before, first_id)
+    return result
 
 
-def _keeps_its_checkpoint(node: NodeClient, consumer: StoredConsumer, next_id: int) -> bool:
+def _keeps_its_checkpoint(consumer: StoredConsumer, next_id: int, first_id: int) -> bool:
     """Return whether the consumer is known to ignore a reset to `next_id`.
 
     One with its own checkpoint only follows a reset that passes over the deleted entries.
     """
     if not find_own_checkpoint(consumer):
         return False
-    first_id = node.health().first_id
     return not (count_deleted_backlog(consumer, first_id) and next_id == first_id)
 
 
 def _print_undo_of_reset(
-    node: NodeClient, name: str, before: StoredConsumer | None, next_id: int
+    node: NodeClient, name: str, before: StoredConsumer | None, next_id: int, first_id: int
 ) -> None:
     if before is None:
         print_undo(node, f"{name} is a new consumer", "delete", name)
         return
     old_id = str(before.handled_id + 1)
     state = f"the next entry of {name} was {old_id}"
-    first_id = node.health().first_id
     if count_deleted_backlog(before, first_id):
-        print_note(f"{state}. It has been deleted, so this reset cannot be undone")
+        print_note(f"{state}. It has been deleted, so a reset cannot be undone")
     else:
         print_undo(node, state, "set", name, from_=old_id)
-    if deleted_count := sum(entry_id < first_id for entry_id in before.failed):
-        entries = format_count(deleted_count, "deleted entry")
-        print_note(f"warning: {name} drops {entries} from its list of failed entries")
     if any(first_id <= entry_id < next_id for entry_id in before.failed):
         print_note(
             f"{name} keeps its failed and waiting entries, and still attempts them. "
@@ -105,15 +104,26 @@ def _print_undo_of_reset(
         )
 
 
-def _explain_own_checkpoint(node: NodeClient, consumer: StoredConsumer) -> str:
-    offer = offer_skip(node.suggest, consumer, node.health().first_id)
+def _warn_of_dropped_entries(before: StoredConsumer | None, first_id: int) -> None:
+    """A reset ends the lease, and the next one cannot read the deleted entries of the list."""
+    if before is None:
+        return
+    if deleted_count := sum(entry_id < first_id for entry_id in before.failed):
+        entries = format_count(deleted_count, "deleted entry")
+        when = "" if is_running(before) else " when it starts"
+        print_note(f"warning: {before.name} will drop {entries} from its list{when}")
+
+
+def _explain_own_checkpoint(node: NodeClient, consumer: StoredConsumer, first_id: int) -> str:
+    offer = offer_skip(node.suggest, consumer, first_id)
     return f"{consumer.name} keeps its own checkpoint, so this command does not move it. {offer}"
 
 
 def skip_entry(node: NodeClient, name: str, before: StoredConsumer | None, entry_id: int) -> str:
     """Mark an entry as failed and move past it. The master checks that it is still blocking."""
+    first_id = node.health().first_id
     if before is not None and before.stuck_id == entry_id and find_own_checkpoint(before):
-        fail(_explain_own_checkpoint(node, before), ExitCode.ENVIRONMENT)
+        fail(_explain_own_checkpoint(node, before, first_id), ExitCode.ENVIRONMENT)
     try:
         _put_at_master(node, name, {"handled_id": entry_id, "skip_stuck": True})
     except replog.TrimmedError as error:
@@ -132,6 +142,7 @@ def skip_entry(node: NodeClient, name: str, before: StoredConsumer | None, entry
             f"offset of {name} is still {entry_id - 1}, and run: `{reset}`",
             ExitCode.ENVIRONMENT,
         )
+    _warn_of_dropped_entries(before, first_id)
     return f"has marked entry {entry_id} as failed, and continues from entry {entry_id + 1}"
 
 
@@ -150,7 +161,12 @@ def _print_undo_of_deletion(node: NodeClient, name: str, before: StoredConsumer)
             f". If the token of its owner {printable(before.owner)} is limited to some topics, "
             "use that token to create it again"
         )
-    print_undo(node, state, "set", name, from_=old_id, failed=list(before.failed))
+    first_id = node.health().first_id
+    next_id = max(before.handled_id + 1, first_id)
+    retained_ids = [entry_id for entry_id in before.failed if entry_id >= first_id]
+    if count_deleted_backlog(before, first_id) or len(retained_ids) < len(before.failed):
+        state += f". The entries before {first_id} have been deleted, so the undo leaves them out"
+    print_undo(node, state, "set", name, from_=str(next_id), failed=retained_ids)
 
 
 def resolve_start_option(node: NodeClient, text: str, option: str) -> int:

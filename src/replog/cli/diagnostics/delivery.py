@@ -144,10 +144,13 @@ def _diagnose_failed_entries(
 
 def _diagnose_deleted_entries(member: ProbedNode, consumer: replog.Consumer) -> Diagnosis:
     ids = f"entries {consumer.handled_id + 1} to {member.health.first_id - 1}"
+    advice = "to skip them: " + member.suggest("consumers", "set", consumer.name, from_="start")
+    if is_running(consumer):
+        advice += "\n  until a restart or that reset, it can deliver those that it has already read"
     return Diagnosis(
         member.url,
         f"the consumer {consumer.name} has not processed {ids}, which have been deleted",
-        "to skip them: " + member.suggest("consumers", "set", consumer.name, from_="start"),
+        advice,
         kind="consumers whose next entries have been deleted",
     )
 
