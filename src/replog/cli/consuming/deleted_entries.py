@@ -28,6 +28,21 @@ def offer_restart_at_first_entry(suggest: Suggest, consumer: replog.Consumer, fi
     return f"{state}. To give them all up, and continue from entry {first_id}: `{command}`"
 
 
+def describe_limit_of_undo(consumer: replog.Consumer, first_id: int) -> str:
+    """Return a sentence to append to the consumer's state, or "" if an undo restores all of it.
+
+    Safety: the undo still names the deleted entries, because `first_id` is that of one node. If
+    only that node lacks them, an undo without them would skip entries that exist.
+    """
+    if count_deleted_backlog(consumer, first_id):
+        limit = "the undo is refused unless it has `--from start`"
+    elif any(entry_id < first_id for entry_id in consumer.failed):
+        limit = "the consumer drops those from its list after the undo"
+    else:
+        return ""
+    return f". The entries before {first_id} have been deleted, so {limit}"
+
+
 def find_lost_ids(consumer: replog.Consumer, first_id: int) -> list[int]:
     """Return the listed entries that no retry is known to deliver, in ascending order.
 
@@ -65,12 +80,17 @@ def explain_lost_entries(suggest: Suggest, consumer: replog.Consumer, lost_ids: 
 
 def advise_on_trimmed_full_list(suggest: Suggest, consumer: replog.Consumer, first_id: int) -> str:
     """Like `advise_on_full_list`, but the commands name no entry that `retry` would refuse."""
-    retriable = without_entries(consumer, find_lost_ids(consumer, first_id))
+    lost_ids = find_lost_ids(consumer, first_id)
+    retriable = without_entries(consumer, lost_ids)
     if retriable.failed:
         return advise_on_full_list(suggest, consumer.name, retriable.failed)
     if not is_running(consumer):
-        return "start the consumer, which drops the listed entries, because all have been deleted"
-    dismiss = suggest("consumers", "dismiss", consumer.name, all=True)
+        start = "start the consumer, which drops the listed entries, because all have been deleted"
+        if count_deleted_backlog(consumer, first_id):
+            reset = suggest("consumers", "set", consumer.name, from_="start")
+            return f"run `{reset}`, and then {start}"
+        return start
+    dismiss = suggest("consumers", "dismiss", consumer.name, *lost_ids)
     return (
         "all listed entries have been deleted. If the consumer runs with --order-per-topic, fix "
         f"the cause, and it still delivers them. To give them up: `{dismiss}`"

@@ -10,6 +10,7 @@ import replog
 from replog.cli.consuming.blocking_entries import advise_on_blocking_entry, blocking_error
 from replog.cli.consuming.deleted_entries import (
     advise_on_trimmed_full_list,
+    describe_limit_of_undo,
     explain_lost_entries,
     find_lost_ids,
     without_entries,
@@ -98,14 +99,14 @@ def dismiss_entries(
         [entry_id] = ids
         if entry_id in consumer.failed:
             state = f"entry {entry_id} had failed ({describe_error(consumer.failed[entry_id])})"
-            _print_undo_of_dismissal(node, name, state, ids)
+            _print_undo_of_dismissal(node, consumer, state, ids)
         with _explaining_unlisted_entry(node, consumer, entry_id):
             node.client.dismiss_failed(name, entry_id)
         result = f"has dismissed entry {entry_id}"
     else:
         error = describe_error(consumer.failed[ids[0]])
         state = f"{len(ids)} entries had failed or waited, starting with entry {ids[0]} ({error})"
-        _print_undo_of_dismissal(node, name, state, ids)
+        _print_undo_of_dismissal(node, consumer, state, ids)
         # Safety: the oldest goes last. Until then it holds back the others, so none is attempted.
         count = _send_in_order(node, "dismiss", name, ids[::-1])
         if with_waiting and count < len(ids):
@@ -117,15 +118,11 @@ def dismiss_entries(
     return result
 
 
-def _print_undo_of_dismissal(node: NodeClient, name: str, state: str, ids: list[int]) -> None:
-    first_id = node.health().first_id
-    retained_ids = [entry_id for entry_id in ids if entry_id >= first_id]
-    if retained_ids != ids:
-        state += f". The entries before {first_id} have been deleted, and cannot be listed again"
-    if retained_ids:
-        print_undo(node, state, "set", name, failed=retained_ids)
-    else:
-        print_note(state)
+def _print_undo_of_dismissal(
+    node: NodeClient, consumer: replog.Consumer, state: str, ids: list[int]
+) -> None:
+    state += describe_limit_of_undo(consumer, node.health().first_id)
+    print_undo(node, state, "set", consumer.name, failed=ids)
 
 
 def _find_waiting_ids(consumer: replog.Consumer, ids: list[int]) -> set[int]:

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import replog
 from replog.cli.consuming.blocking_entries import find_own_checkpoint, offer_skip
-from replog.cli.consuming.deleted_entries import count_deleted_backlog, offer_restart_at_first_entry
+from replog.cli.consuming.deleted_entries import (
+    count_deleted_backlog,
+    describe_limit_of_undo,
+    offer_restart_at_first_entry,
+)
 from replog.cli.consuming.failed_entries import is_running
 from replog.cli.nodes.node_client import REQUEST_TIMEOUT_S, NodeClient
 from replog.cli.output import ExitCode, fail, format_count, print_note
@@ -161,12 +165,8 @@ def _print_undo_of_deletion(node: NodeClient, name: str, before: StoredConsumer)
             f". If the token of its owner {printable(before.owner)} is limited to some topics, "
             "use that token to create it again"
         )
-    first_id = node.health().first_id
-    next_id = max(before.handled_id + 1, first_id)
-    retained_ids = [entry_id for entry_id in before.failed if entry_id >= first_id]
-    if count_deleted_backlog(before, first_id) or len(retained_ids) < len(before.failed):
-        state += f". The entries before {first_id} have been deleted, so the undo leaves them out"
-    print_undo(node, state, "set", name, from_=str(next_id), failed=retained_ids)
+    state += describe_limit_of_undo(before, node.health().first_id)
+    print_undo(node, state, "set", name, from_=old_id, failed=list(before.failed))
 
 
 def resolve_start_option(node: NodeClient, text: str, option: str) -> int:
