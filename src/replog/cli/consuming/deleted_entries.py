@@ -35,12 +35,12 @@ def describe_limit_of_undo(consumer: replog.Consumer, first_id: int) -> str:
     only that node lacks them, an undo without them would skip entries that exist.
     """
     if count_deleted_backlog(consumer, first_id):
-        limit = "the undo is refused unless it has `--from start`"
+        limit = "the undo is refused. `--from start` then gives them up"
     elif any(entry_id < first_id for entry_id in consumer.failed):
-        limit = "the consumer drops those from its list after the undo"
+        limit = "the undo makes the consumer drop those on its list"
     else:
         return ""
-    return f". The entries before {first_id} have been deleted, so {limit}"
+    return f". This node lacks the entries before {first_id}. If they were trimmed, {limit}"
 
 
 def find_lost_ids(consumer: replog.Consumer, first_id: int) -> list[int]:

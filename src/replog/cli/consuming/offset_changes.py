@@ -98,9 +98,8 @@ def _print_undo_of_reset(
     old_id = str(before.handled_id + 1)
     state = f"the next entry of {name} was {old_id}"
     if count_deleted_backlog(before, first_id):
-        print_note(f"{state}. It has been deleted, so a reset cannot be undone")
-    else:
-        print_undo(node, state, "set", name, from_=old_id)
+        state += describe_limit_of_undo(before, first_id)
+    print_undo(node, state, "set", name, from_=old_id)
     if any(first_id <= entry_id < next_id for entry_id in before.failed):
         print_note(
             f"{name} keeps its failed and waiting entries, and still attempts them. "
