@@ -32,7 +32,7 @@ from tests.support.joined_cluster import JoinedCluster
 from tests.support.previous_release import extract_previous_release
 from tests.support.seaweedfs import READ_ONLY_ACCESS_KEY, needs_seaweedfs, s3_environment, seaweedfs
 from tests.support.units import Unit
-from tests.support.waiting import scaled, wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux (abstract sockets)")
 
@@ -202,6 +202,22 @@ def test_instance_backs_up_to_a_directory_with_its_own_files(bare_machine, joine
     assert not list(bare_machine.units.glob("replog*"))
 
 
+def time_out_after_first_round(monkeypatch):
+    """End the wait for a backup's start once its first round has a result, however slow it is."""
+    read_state = systemd.read_state
+
+    def read_result(unit):
+        state = read_state(unit)
+        has_result = state.status in {ServiceStatus.WORKING, ServiceStatus.RETRYING}
+        return state if has_result or state.activity != "active" else None
+
+    def wait_for_result(unit):
+        return wait_until(lambda: read_result(unit), "the first round has a result")
+
+    monkeypatch.setattr(service, "START_TIMEOUT_S", 0)
+    monkeypatch.setattr(systemd, "read_state", wait_for_result)
+
+
 @pytest.mark.slow
 @needs_seaweedfs
 def test_bucket_must_be_writable_and_shares_its_token(machine, joined, tmp_path, monkeypatch):
@@ -214,7 +230,7 @@ def test_bucket_must_be_writable_and_shares_its_token(machine, joined, tmp_path,
     with seaweedfs(tmp_path / "s3") as endpoint:
         keys = s3_environment(endpoint)
         with monkeypatch.context() as patch:
-            patch.setattr(service, "START_TIMEOUT_S", scaled(5))
+            time_out_after_first_round(patch)
             for key in ("unknown", READ_ONLY_ACCESS_KEY):
                 run("add", *bucket, env=keys | {"AWS_ACCESS_KEY_ID": key}, code=1)
                 assert machine.files() == files
