@@ -32,7 +32,7 @@ from tests.support.joined_cluster import JoinedCluster
 from tests.support.previous_release import extract_previous_release
 from tests.support.seaweedfs import READ_ONLY_ACCESS_KEY, needs_seaweedfs, s3_environment, seaweedfs
 from tests.support.units import Unit
-from tests.support.waiting import wait_until
+from tests.support.waiting import STARTUP_DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux (abstract sockets)")
 
@@ -203,7 +203,7 @@ def test_instance_backs_up_to_a_directory_with_its_own_files(bare_machine, joine
 
 
 def time_out_after_first_round(monkeypatch):
-    """End the wait for a backup's start once its first round has a result, however slow it is."""
+    """End the wait for a backup's start once its first round has a result."""
     read_state = systemd.read_state
 
     def read_result(unit):
@@ -212,7 +212,9 @@ def time_out_after_first_round(monkeypatch):
         return state if has_result or state.activity != "active" else None
 
     def wait_for_result(unit):
-        return wait_until(lambda: read_result(unit), "the first round has a result")
+        return wait_until(
+            lambda: read_result(unit), "the first round has a result", deadline_s=STARTUP_DEADLINE_S
+        )
 
     monkeypatch.setattr(service, "START_TIMEOUT_S", 0)
     monkeypatch.setattr(systemd, "read_state", wait_for_result)
