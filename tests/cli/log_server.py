@@ -28,6 +28,7 @@ class FakeLog:
     health: dict[str, object] = field(default_factory=dict)
     members: Sequence[dict[str, object]] = ()
     consumers: Sequence[dict[str, object]] = ()
+    origins: Sequence[dict[str, object]] = ()
     warnings: Sequence[dict[str, object]] = ()
     is_unreadable: bool = False
     url: str = ""
@@ -86,6 +87,8 @@ def log_server(log):
                 body = json.dumps({"peer_url": log.peer_url or log.url, "warnings": log.warnings})
             elif parts.path == "/consumers":
                 body = json.dumps(log.consumers)
+            elif parts.path == "/origins":
+                body = json.dumps({"log_id": log.log_id, "origins": log.origins})
             else:
                 query = parse_qs(parts.query)
                 first, limit = int(query.get("from", [1])[0]), int(query["limit"][0])
