@@ -7,13 +7,21 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
+from typing import Final
 
 from replog.cli.output import ExitCode, fail
 from replog.cli.provisioning import service as machine
 from replog.cli.provisioning.instances import instance_directory, instance_name
 from replog.cli.provisioning.templates import render_template
+from replog.cli.run.supervised import EXISTING_CONSUMER_VARIABLE
 from replog.cli.services import environment_file
 from replog.core.text import BACKUP_CONSUMER_PREFIX, CONSUMER_NAME_PATTERN
+
+EXISTENCE_MARKER: Final = f"""\
+# If this consumer is deleted, its service waits, because a new consumer could repeat the whole log.
+[Service]
+Environment={EXISTING_CONSUMER_VARIABLE}=%i
+"""
 
 
 class ServiceKind(Enum):
@@ -64,6 +72,11 @@ class ClientService:
     def drop_in(self) -> Path:
         """Its name sorts before `override.conf`, so the changes of `systemctl edit` win."""
         return machine.UNIT.with_name(f"{self.unit}.d") / "10-service.conf"
+
+    @property
+    def existence_marker(self) -> Path:
+        """The drop-in that a consumer's service has from its first start until its removal."""
+        return self.drop_in.with_name("20-existing-consumer.conf")
 
     @property
     def token_file(self) -> Path:
@@ -135,6 +148,11 @@ def consumer_service(name: str, instance: str | None) -> ClientService:
             ExitCode.USAGE,
         )
     return ClientService(ServiceKind.CONSUMER, name, instance)
+
+
+def secrets_exemption(unit: str) -> Path:
+    """Return the drop-in that lets a unit read the node's secrets. A user's drop-ins sort later."""
+    return machine.UNIT.with_name(f"{unit}.d") / "00-access.conf"
 
 
 def find_environment_files() -> list[Path]:
