@@ -1,0 +1,68 @@
+"""The exit code of `replog consume`, and the environment of its command, with a real node."""
+
+import sys
+
+import pytest
+
+from replog import Client
+from replog.cli.output import ExitCode
+from tests.cli.runner import invoke
+from tests.support.cluster import ProcessCluster, call
+from tests.support.old_log import OldLog
+from tests.support.waiting import wait_until
+
+LAST_ID = 12
+FIRST_KEPT_ID = 5
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory):
+    with ProcessCluster(tmp_path_factory.mktemp("trimmed"), secondaries=0) as cluster:
+        OldLog(entries=LAST_ID, segments=3, epochs=1).write(cluster.master.data)
+        url = cluster.start_all().urls[0]
+        assert invoke("trim", "--to", FIRST_KEPT_ID, "--yes", "--url", url).exit_code == 0
+        wait_until(
+            lambda: call("GET", f"{url}/health").json()["first_id"] == FIRST_KEPT_ID,
+            "the log is trimmed",
+        )
+        yield url
+
+
+def store_failure(url, name, entry_id):
+    options = ["--from", LAST_ID + 1, "--failed", entry_id, "--url", url]
+    assert invoke("consumers", "set", name, *options).exit_code == 0
+
+
+def run_job(url, name, *options, code="pass", env=None):
+    command = ["--", sys.executable, "-S", "-c", code]
+    return invoke("consume", name, "--until-now", *options, "--url", url, *command, env=env)
+
+
+@pytest.mark.parametrize("options", [[], ["--order-per-topic"]], ids=str)
+def test_fail_on_error_reports_a_deleted_entry_until_it_is_dismissed(url, options):
+    name = f"job-{len(options)}"
+    store_failure(url, name, 2)
+    for _ in range(2):
+        result = run_job(url, name, "--fail-on-error", *options)
+        assert result.exit_code == ExitCode.ENTRY_FAILED
+        assert "deleted 1 failed entry, starting with entry 2" in result.stderr
+    assert run_job(url, name, *options).exit_code == 0
+    assert invoke("consumers", "dismiss", name, "2", "--url", url).exit_code == 0
+    assert run_job(url, name, "--fail-on-error", *options).exit_code == 0
+
+
+def test_fail_on_error_ignores_a_retained_entry_that_the_filters_exclude(url):
+    store_failure(url, "narrowed", FIRST_KEPT_ID)
+    assert run_job(url, "narrowed", "--fail-on-error", "--where", "absent=1").exit_code == 0
+    with Client(url) as client:
+        [narrowed] = [consumer for consumer in client.consumers() if consumer.name == "narrowed"]
+    assert list(narrowed.failed) == [FIRST_KEPT_ID]
+
+
+def test_command_inherits_the_environment_except_for_the_socket_of_systemd(url, tmp_path):
+    store_failure(url, "service", LAST_ID)
+    seen = tmp_path / "variables"
+    code = f"import os; open({str(seen)!r}, 'w').write(' '.join(os.environ))"
+    environment = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "SHOP_DATABASE": "shop.db"}
+    assert run_job(url, "service", code=code, env=environment).exit_code == 0
+    assert environment.keys() & seen.read_text().split() == {"SHOP_DATABASE"}
