@@ -8,8 +8,10 @@ import sys
 import yaml
 
 from replog import Client
+from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster, clean_environment
 from tests.support.launching import ROOT, launch
+from tests.support.waiting import DEADLINE_S, wait_until
 
 SERVICES = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
@@ -54,3 +56,24 @@ def test_services_pass_their_health_check_and_survive_the_loss_of_the_master(tmp
 def test_webhook_of_the_single_node_holds_back_only_the_topic_of_a_refused_entry():
     services = yaml.safe_load((ROOT / "compose.single.yaml").read_text())["services"]
     assert "--order-per-topic" in services["crm"]["command"]
+
+
+def test_webhook_of_the_single_node_waits_until_the_manuals_step_creates_its_consumer(tmp_path):
+    crm = yaml.safe_load((ROOT / "compose.single.yaml").read_text())["services"]["crm"]
+    page = (ROOT / "docs/operations/compose.md").read_text()
+    [step] = re.findall(r"docker compose exec -T crm replog (.*)", page)
+    output = tmp_path / "crm.log"
+    with ProcessCluster(tmp_path, secondaries=0) as cluster:
+        [url] = cluster.start_all().urls
+        variables = crm["environment"] | {"REPLOG_URL": url}
+        command = [*crm["command"][:-1], f"{url}/unused"]
+        process = launch(command, clean_environment(variables), output)
+        try:
+            with Client(url) as client:
+                wait_until(lambda: "waiting" in output.read_text(), "the webhook waits")
+                assert client.consumers() == []
+                assert invoke(*step.split(), env=variables).exit_code == 0
+                wait_until(lambda: client.consumers()[0].holder, "the webhook has the lease")
+        finally:
+            process.kill()
+            process.wait(DEADLINE_S)

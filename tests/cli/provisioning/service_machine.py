@@ -13,7 +13,7 @@ import pytest
 
 from replog.cli.provisioning import service
 from replog.cli.provisioning.node_files import NodePaths
-from replog.cli.services import plan, systemd
+from replog.cli.services import plan, systemd, token
 from tests.support import units
 from tests.support.cluster import clean_environment
 from tests.support.launching import Process, launch
@@ -24,6 +24,7 @@ class ServiceMachine:
     """It has the users `replog` and `shop`, but runs everything as the test's user.
 
     Attributes:
+        id_file: The stand-in for /etc/machine-id.
         failures: The exception that the next `systemctl` with each action raises.
     """
 
@@ -31,6 +32,7 @@ class ServiceMachine:
         self.root = root
         self.etc = root / "etc/replog"
         self.units = root / "etc/systemd"
+        self.id_file = root / "machine-id"
         self.failures: dict[str, BaseException] = {}
         self.processes: dict[str, Process] = {}
         self._sockets: dict[str, units.StatusSocket] = {}
@@ -51,6 +53,8 @@ class ServiceMachine:
         monkeypatch.setattr(service, "check_systemd", lambda: None)
         monkeypatch.setattr(service, "run", self.run)
         monkeypatch.setattr(plan, "HIDDEN_DIRECTORIES", [root / "home"])
+        self.id_file.write_text("first\n")
+        monkeypatch.setattr(token, "MACHINE_ID_FILE", self.id_file)
         monkeypatch.setattr(systemd, "RUNTIME_DIRECTORY", root)
         monkeypatch.setattr(systemd, "SETTLE_S", 0)
         monkeypatch.setattr(systemd, "POLL_INTERVAL_S", 0.02)

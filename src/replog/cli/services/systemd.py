@@ -133,7 +133,8 @@ def run_trial(service: ClientService, environment: str, drop_in: str) -> None:
         print_note(messages or done.stderr.strip())
         fail(
             f"the trial failed, so nothing was changed. It ran as {last_value(drop_in, 'User')} "
-            "in /, without /home, /root and /tmp, and could write only where --writable allows",
+            "in /, without /home, /root, /tmp and the node's secrets, and could write only where "
+            "--writable allows",
             ExitCode.ENVIRONMENT,
         )
 
@@ -147,7 +148,10 @@ def stop(service: ClientService) -> None:
 
 
 def start(service: ClientService) -> None:
-    """Start a stopped service, print its first messages, and fail unless it works."""
+    """Start a stopped service, print its first messages, and fail unless it works.
+
+    A service that waits for its consumer counts as working, so that its token can be rotated.
+    """
     print_note(f"starting {service.enabled_unit} with the settings in {service.settings_file}")
     since = f"--since=@{time.time():.6f}"
     if service.kind is ServiceKind.DIRECTORY:
@@ -183,6 +187,8 @@ def _wait_until_working(service: ClientService) -> str:
             is_running = state.activity == "active"
         if not is_running:
             fail(f"{service.unit} stopped after its start: {advice}", ExitCode.ENVIRONMENT)
+        if state.status == ServiceStatus.WAITING:
+            return f"is {state.status}"
         if state.status == ServiceStatus.WORKING:
             if now - last_not_working_at >= SETTLE_S:
                 return "is running"
