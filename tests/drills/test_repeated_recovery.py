@@ -29,7 +29,8 @@ def test_replace_the_first_node_then_restore_then_erase_then_lose_everything(tmp
         system.a.destroy()
         recovery.replace_machine(system, system.a)
 
-        # After this restore, only the first prefix has the old history.
+        # No node has the role master now. After this restore, only the first prefix has the old
+        # history, so the erasure must also treat that earlier backup.
         system.wait_working(only=[system.backup])
         system.backup.stop()
         system.wait_working(only=[system.notary])
@@ -37,7 +38,7 @@ def test_replace_the_first_node_then_restore_then_erase_then_lose_everything(tmp
         recovery.restore(system, system.backup.location, "--from-time", "30d")
         recovery.resume_after_loss(system)
 
-        recovery.erase(system, password, address, "customer-42")
+        recovery.erase(system, password, address)
 
         system.fill_segments(1)
         newest = system.wait_working()
