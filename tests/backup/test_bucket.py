@@ -65,6 +65,8 @@ def server():
                 status, body, length = response
                 self.send_response_only(status)
                 self.send_header("Content-Length", length)
+                if server.region:
+                    self.send_header("x-amz-bucket-region", server.region)
                 self.end_headers()
                 self.wfile.write(body)
 
@@ -75,9 +77,13 @@ def server():
         def do_DELETE(self):
             self.do_GET()
 
+        def do_HEAD(self):
+            self.do_GET()
+
     with QuietServer(("127.0.0.1", 0), Handler) as server:
         server.url, server.paths = f"http://127.0.0.1:{server.server_port}", []
         server.before_upload = lambda: None
+        server.region = None
         Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield server
         server.shutdown()
@@ -232,6 +238,61 @@ def test_listing_stays_under_its_prefix_and_continues_after_an_empty_page(open_b
     first, second = (parse_qs(urlsplit(path).query) for path in server.paths)
     assert first["prefix"] == second["prefix"] == ["orders/tail/"]
     assert first["start-after"] == ["orders/tail/7"]
+
+
+def test_truncated_listing_without_a_continuation_token_is_an_error(open_bucket, server):
+    page = b"<Result><IsTruncated>%b</IsTruncated></Result>"
+    bucket = open_bucket(server.url)
+    server.respond = lambda: whole(page % b"false")
+    assert list(bucket.sizes("")) == []
+    server.respond = lambda: whole(page % b"true")
+    with pytest.raises(BucketError, match="no continuation token"):
+        list(bucket.sizes(""))
+
+
+@pytest.mark.parametrize(
+    ("header", "response"),
+    [
+        ("eu-west-1", refusal(301, b"PermanentRedirect")),
+        ("eu-west-1", refusal(400, b"IllegalLocationConstraintException")),
+        (None, whole(b"<Error><Region>eu-west-1</Region></Error>", 307)),
+    ],
+    ids=["permanent", "opt-in region", "temporary"],
+)
+def test_endpoint_of_another_region_names_the_buckets_region(open_bucket, server, header, response):
+    server.region = header
+    server.respond = lambda: response
+    bucket = open_bucket(server.url)
+    for request in (bucket.get, lambda key: bucket.put(key, b""), lambda _: list(bucket.sizes(""))):
+        with pytest.raises(BucketError, match=r"AWS_REGION=eu-west-1.*AWS_ENDPOINT_URL"):
+            request("marks")
+
+
+def test_wrong_region_works_if_the_endpoint_also_serves_the_right_one(open_bucket, server):
+    def respond():
+        is_right = "/eu-west-1/" in server.last_headers["Authorization"]
+        return whole(b"data") if is_right else refusal(301, b"PermanentRedirect")
+
+    server.region = "eu-west-1"
+    server.respond = respond
+    assert open_bucket(server.url).get("marks") == b"data"
+    assert len(server.paths) == 2
+
+
+def test_other_refusal_does_not_blame_the_region(open_bucket, server):
+    server.region = "us-east-1"
+    server.respond = lambda: refusal(403, b"AccessDenied")
+    with pytest.raises(BucketError, match="AccessDenied") as raised:
+        open_bucket(server.url).get("marks")
+    assert "AWS_REGION" not in str(raised.value)
+
+
+@pytest.mark.parametrize("later", [whole(b"", 403), whole(b"", 301)], ids=["once", "always"])
+def test_redirect_without_a_region_names_the_variables_to_check(open_bucket, server, later):
+    server.respond = lambda: whole(b"", 301) if len(server.paths) == 1 else later
+    with pytest.raises(BucketError, match="redirects the request; check AWS_REGION"):
+        open_bucket(server.url).get("marks")
+    assert len(server.paths) == 2
 
 
 def test_lasting_errors_are_reported_at_once(open_bucket, server, pauses):
