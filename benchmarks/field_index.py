@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
+from threading import Event
 
-from benchmarks.events import next_request
+from benchmarks.events import events, next_request
 from benchmarks.load import Round, closed_loop
 from benchmarks.machine import process_cpu_s
 from benchmarks.nodes import INDEXING_DEADLINE_S, linked_copy, running_node
@@ -25,6 +28,7 @@ _FIRST_SEGMENT_DEADLINE_S = 120
 _LOG_BYTES_MIN = 400_000_000
 """The build of a smaller log could end during a round of appends."""
 _POLL_S = 0.25
+_TRICKLE_INTERVAL_S = 0.5
 
 
 def _metric(node: Node, name: str) -> float:
@@ -67,6 +71,39 @@ def first_build(directory: Path) -> dict[str, str]:
             "Its CPU time, s": two_digits(process_cpu_s(node.pid) - cpu_before_s),
             "Size, % of the log": two_digits(100 * share),
         }
+
+
+def build_beside_trickle(directory: Path) -> dict[str, str]:
+    """Build the index of a copy from nothing, while a client appends twice a second."""
+    with linked_copy(directory) as copy:
+        _remove_index(copy)
+        with running_node(copy) as node, _trickle(node):
+            started = time.monotonic()
+            _start_build(node)
+            wait_until_built(node)
+            elapsed_s = time.monotonic() - started
+    return {"First build beside two appends a second, s": two_digits(elapsed_s)}
+
+
+@contextmanager
+def _trickle(node: Node) -> Iterator[None]:
+    """Append in the background. Leaving the context raises the error of a failed append."""
+    stop = Event()
+
+    def append_until_stopped() -> None:
+        with Client(node.url, token="") as client:
+            for event in events():
+                client.append(event.decode())
+                if stop.wait(_TRICKLE_INTERVAL_S):
+                    return
+
+    with ThreadPoolExecutor(1) as threads:
+        appending = threads.submit(append_until_stopped)
+        try:
+            yield
+        finally:
+            stop.set()
+        appending.result()
 
 
 def _append(node: Node, seconds: float) -> Round:

@@ -285,7 +285,9 @@ def measure(
             _load_into_page_cache(directory)
             rows = [*_measure_reads(log, cursor, node, other)]
             searches = [*topic_search.measure(log, [node, other] if other else [node])]
-    return rows, measurements | field_index.appends_during_build(directory), searches
+    measurements |= field_index.build_beside_trickle(directory)
+    measurements |= field_index.appends_during_build(directory)
+    return rows, measurements, searches
 
 
 def _duration(answers: Sequence[Answer]) -> str:
