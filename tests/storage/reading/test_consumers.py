@@ -86,6 +86,18 @@ def test_header_snapshot_lets_a_restart_read_only_the_last_segment():
     assert open_log(disk).consumers.all == {"mailer": MAILER}
 
 
+def test_record_of_a_loss_is_kept_in_trailers_headers_and_a_restored_log():
+    disk, log = new_log()
+    known = {"mailer": ConsumerState(EntryId(0), intact_id=EntryId(0))}
+    append_changes(log, "a", **known)
+    assert lines_of(disk, "batch")[0]["consumers"] == {"mailer": {"handled": 0, "intact": 0}}
+    fill(disk, log, 2)
+    assert open_log(disk).consumers.all == known
+    renewal = BackupRewriter(DataFiles(disk, DIRECTORY), LOG_ID, LogId("new"), RestorePoint())
+    lines = b"".join(batches.payload for batches in renewal.batches())
+    assert replay_consumer_changes(lines, None) == known
+
+
 def test_deleted_consumer_does_not_reappear_from_an_older_header():
     disk, log = new_log()
     append_changes(log, "a", mailer=MAILER)
