@@ -10,6 +10,7 @@ its role, and whether it leads without an election.
     promises     what a process must store, keep across a restart, and not yet trim
     elections    votes, campaigns and the right to lead
     leadership   commits, leases, membership changes, transfers and check quorum
+    losses       the record of lost entries in the consumers
     progress     what a process must have done by the time that its disk is idle
     single_voter the epochs and the recovery of a leader that was not elected
     reads        the confirmations that linearizable reads, lag and final refusals need
@@ -23,6 +24,7 @@ from replog.core.effects import Effect
 from replog.core.events import BytesReceived, Event, Received, Ticked
 from tests.simulator.rules.elections import ElectionRules
 from tests.simulator.rules.leadership import LeadershipRules
+from tests.simulator.rules.losses import LossRules
 from tests.simulator.rules.process import ObservedProcess
 from tests.simulator.rules.progress import ProgressRules
 from tests.simulator.rules.promises import PromiseRules
@@ -46,6 +48,7 @@ class RuleChecker:
         self._progress = ProgressRules(process)
         self.leadership: LeadershipRules | None = None
         self._single_voter: SingleVoterRules | None = None
+        self._losses: LossRules | None = None
 
     def check_step(self, event: Event | None, effects: list[Effect]) -> None:
         """Check a step before its effects are performed. The event of the first step is None."""
@@ -71,6 +74,7 @@ class RuleChecker:
         elif leadership is None:
             leadership = self.leadership = LeadershipRules(process)
             self._single_voter = SingleVoterRules(process) if leadership.is_unelected else None
+            self._losses = LossRules(process)
             elections.check_right_to_lead()
         single_voter = self._single_voter if self._node.core.single_voter else None
         if single_voter is not None:
@@ -83,6 +87,7 @@ class RuleChecker:
             promises.check(effect, event, is_leader=leadership is not None)
             if leadership is not None:
                 leadership.check(effect)
+                self._losses.check(effect)
             if single_voter is not None:
                 single_voter.check(effect)
             reads.check(effect, self.leadership)
