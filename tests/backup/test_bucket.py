@@ -97,6 +97,11 @@ def refusal(status, code):
     return whole(b"<Error><Code>%b</Code></Error>" % code, status)
 
 
+def malformed_authorization(cause):
+    code = b"<Code>AuthorizationHeaderMalformed</Code>"
+    return whole(b"<Error>%b<Message>%b</Message></Error>" % (code, cause), 400)
+
+
 FAULTS = {"503": refusal(503, b"ServiceUnavailable"), "cut-off": (200, b"da", 4), "reset": None}
 
 
@@ -256,8 +261,9 @@ def test_truncated_listing_without_a_continuation_token_is_an_error(open_bucket,
         ("eu-west-1", refusal(301, b"PermanentRedirect")),
         ("eu-west-1", refusal(400, b"IllegalLocationConstraintException")),
         (None, whole(b"<Error><Region>eu-west-1</Region></Error>", 307)),
+        ("eu-west-1", malformed_authorization(b"the region 'us-east-1' is wrong")),
     ],
-    ids=["permanent", "opt-in region", "temporary"],
+    ids=["permanent", "opt-in region", "temporary", "signature"],
 )
 def test_endpoint_of_another_region_names_the_buckets_region(open_bucket, server, header, response):
     server.region = header
@@ -279,10 +285,18 @@ def test_wrong_region_works_if_the_endpoint_also_serves_the_right_one(open_bucke
     assert len(server.paths) == 2
 
 
-def test_other_refusal_does_not_blame_the_region(open_bucket, server):
+@pytest.mark.parametrize(
+    ("response", "cause"),
+    [
+        (refusal(403, b"AccessDenied"), "AccessDenied"),
+        (malformed_authorization(b"the Credential is mal-formed"), "Credential is mal-formed"),
+    ],
+    ids=["denied", "malformed access key"],
+)
+def test_other_refusal_does_not_blame_the_region(open_bucket, server, response, cause):
     server.region = "us-east-1"
-    server.respond = lambda: refusal(403, b"AccessDenied")
-    with pytest.raises(BucketError, match="AccessDenied") as raised:
+    server.respond = lambda: response
+    with pytest.raises(BucketError, match=cause) as raised:
         open_bucket(server.url).get("marks")
     assert "AWS_REGION" not in str(raised.value)
 
