@@ -28,7 +28,7 @@ class FakeLog:
     health: dict[str, object] = field(default_factory=dict)
     members: Sequence[dict[str, object]] = ()
     consumers: Sequence[dict[str, object]] = ()
-    origins: Sequence[dict[str, object]] = ()
+    origins: dict[str, int] = field(default_factory=dict)
     warnings: Sequence[dict[str, object]] = ()
     is_unreadable: bool = False
     url: str = ""
