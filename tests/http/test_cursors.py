@@ -7,8 +7,9 @@ from dataclasses import replace
 import pytest
 
 from replog import AsyncClient, Client, OtherLogError
-from replog.core.types import LogId
+from replog.core.types import EntryId, LogId
 from replog.node.monitoring.status import Role
+from replog.node.reading.completeness import IncompleteLog
 from tests.http.entries import append
 from tests.http.fake_node import HEALTH
 from tests.http.server_pool import PooledServer
@@ -75,6 +76,51 @@ def test_cursor_is_accepted_wherever_an_id_is_and_refused_by_another_log(
         problem = json.loads(other.body)
         assert (problem["type"], problem["log"]) == ("/problems/other-log", OWN)
         assert f"1-{OWN}" in problem["detail"]
+
+
+@pytest.mark.parametrize(("method", "target", "headers"), CURSOR_POSITIONS)
+def test_kept_cursor_is_accepted_only_if_its_reader_has_seen_no_lost_entry(
+    node, method, target, headers
+):
+    append(node, *"abcde")
+    node.node.kept_cursors = {OTHER + 24 * "0": 3}
+    highest = 4 if "from=" in target else 3
+
+    def send(number):
+        cursor = f"{number}-{OTHER}"
+        sent = {name: value.format(cursor) for name, value in headers.items()}
+        return node.request(method, target.format(cursor), headers=sent)
+
+    assert (send(highest).status, send(highest + 1).status) == (200, 409)
+
+
+def test_kept_cursor_is_answered_with_a_cursor_of_this_log(node):
+    append(node, *"abcde")
+    node.node.kept_cursors = {OTHER: 3}
+    assert node.request("GET", f"/logs?from=4-{OTHER}").headers["log-next"] == f"6-{OWN}"
+    assert node.request("GET", f"/logs?from=2-{OTHER}&min_id=4-{OTHER}").status == 409
+    assert node.request("GET", f"/logs?from=2-{OTHER}&min_id=1-00000000").status == 409
+
+
+def test_conditional_append_accepts_a_kept_cursor_up_to_the_restore_point(master):
+    append(master, "restored")
+    master.node.kept_cursors = {OTHER: 1}
+    statuses = [
+        master.request("POST", f"/logs?expect={last_id}-{OTHER}", b'{"message":"new"}').status
+        for last_id in (1, 2)
+    ]
+    assert statuses == [200, 409]
+
+
+@pytest.mark.parametrize(
+    ("kept", "copied_id", "status"), [({OTHER: 2}, 2, 503), ({}, 0, 503), ({}, 2, 409)]
+)
+def test_node_that_is_still_copying_refuses_no_cursor_that_may_be_kept(
+    secondary, kept, copied_id, status
+):
+    secondary.node.kept_cursors = kept
+    secondary.node.incomplete = IncompleteLog("copying", False, EntryId(copied_id))
+    assert secondary.request("GET", f"/logs?from=9-{OTHER}").status == status
 
 
 @pytest.mark.parametrize("location", ["query", "header"])
