@@ -37,7 +37,9 @@ def append(*texts, **fields):
 
 
 def write_state(epoch_owner):
-    state = StoredNodeState(node_id="a", log_id=LOG_ID, epoch=1, epoch_owner=epoch_owner)
+    state = StoredNodeState(
+        node_id="a", log_id=LOG_ID, role="master", epoch=1, epoch_owner=epoch_owner
+    )
     store_node_state(PosixFilesystem(), state_path("data"), state)
 
 

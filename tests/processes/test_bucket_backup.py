@@ -12,6 +12,7 @@ from replog.testing import free_ports
 from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, S1, ProcessCluster, call, clean_environment
 from tests.support.launching import launch
+from tests.support.patched import patch
 from tests.support.seaweedfs import READ_ONLY_ACCESS_KEY, needs_seaweedfs, s3_environment, seaweedfs
 from tests.support.terminal import Terminal
 from tests.support.variants import BOTH_MODES
@@ -134,3 +135,35 @@ def test_unusable_bucket_is_reported_with_its_cause(s3, location, changes, cause
     changes = {name: value.replace("CLOSED", closed) for name, value in changes.items()}
     result = invoke("verify", location, env=s3 | changes)
     assert (result.exit_code, cause in result.stderr) == (1, True), result.output
+
+
+@pytest.mark.slow
+def test_restore_writes_a_new_backup_that_the_restored_log_continues(s3, tmp_path):
+    old, new = "s3://logs/before-restore", "s3://logs/after-restore"
+    reader = s3 | {"AWS_ACCESS_KEY_ID": READ_ONLY_ACCESS_KEY}
+    with ProcessCluster(tmp_path, secondaries=0) as cluster:
+        patch(cluster.master, "small_segments")
+        url = cluster.start_all().master.url
+        with Client(url) as client:
+            last_id = max(client.append("x" * 40_000).id for _ in range(7))
+            cursor = f"{last_id + 1}-{next(client.read(after=0)).checkpoint[-8:]}"
+        assert invoke("backup", old, "--url", url, env=s3).exit_code == 0
+        assert invoke("trim", "--to", 5, "--yes", "--url", url).exit_code == 0
+        assert invoke("backup", old, "--url", url, env=s3).exit_code == 0
+        cluster.kill(MASTER)
+        cluster.empty(MASTER)
+        restore = ["restore", "--from", old, cluster.master.data, "--keep-cursors"]
+
+        assert invoke(*restore, "--new-backup", new, env=reader).exit_code == 1
+        assert invoke(*restore, "--new-backup", old, env=s3).exit_code == 1
+        assert invoke(*restore, "--new-backup", new, env=s3).exit_code == 0
+
+        cluster.start_all()
+        with Client(url) as client:
+            client.append("after the restore")
+            assert [entry.message for entry in client.read(cursor)] == ["after the restore"]
+            assert next(client.read()).id == 5
+        assert invoke("backup", new, "--url", url, env=s3).exit_code == 0
+    assert invoke("verify", new, cluster.master.data, env=s3).exit_code == 0
+    ids = invoke("get", "--backup", new, "--json", env=s3).stdout.splitlines()
+    assert len(ids) == last_id + 1

@@ -17,6 +17,7 @@ from pathlib import Path
 from msgspec import structs
 
 from replog.core.errors import BucketError, ConfigurationError, OutOfSpaceError, StorageError
+from replog.core.types import LogId
 from replog.node.disk.directory import (
     LOCK_NAME,
     SEGMENTS_NAME,
@@ -39,11 +40,14 @@ class RestoreTarget:
     Attributes:
         state: the node's identity and epoch, from which the caller derives the final node.json.
         has_begun_copy: the source has passed its checks, so a failure is no longer a refusal.
+        new_backup_log_id: the log id in the backup that an attempt with `--new-backup` has begun
+            to write. No node has served that log, because the final node.json omits this field.
     """
 
     directory: str
     state: StoredNodeState
     has_begun_copy: bool = False
+    new_backup_log_id: LogId | None = None
 
     def begin_copy(self) -> None:
         """Delete what an earlier attempt left. Raises: StorageError."""
@@ -71,7 +75,10 @@ class RestoreTarget:
             raise to_storage_error(error, f"{self.directory} cannot be emptied") from error
 
     def mark_as_unfinished(self) -> None:
-        self.store_state(structs.replace(self.state, is_restoring=True))
+        unfinished = structs.replace(
+            self.state, is_restoring=True, new_backup_log_id=self.new_backup_log_id
+        )
+        self.store_state(unfinished)
 
     def store_state(self, state: StoredNodeState) -> None:
         store_node_state(PosixFilesystem(), state_path(self.directory), state)
@@ -102,7 +109,8 @@ def open_restore_target(directory: str, *, is_archive: bool = False) -> Iterator
                 "empty directory"
             )
         state = before or StoredNodeState(node_id=new_node_id())
-        target = RestoreTarget(directory, structs.replace(state, is_restoring=False))
+        identity = structs.replace(state, is_restoring=False, new_backup_log_id=None)
+        target = RestoreTarget(directory, identity, new_backup_log_id=state.new_backup_log_id)
         try:
             target.mark_as_unfinished()
             yield target

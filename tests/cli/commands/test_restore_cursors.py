@@ -1,0 +1,126 @@
+"""Which cursors `replog restore` keeps valid, and what the command tells their readers."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from replog.cli.backups.directory_check import verify_directory
+from replog.storage.files import PosixFilesystem
+from replog.storage.node_state import MarksFile
+from tests.cli.runner import invoke
+from tests.cli.stored_node import back_up, create_node
+from tests.storage.logs import LOG_ID
+
+KEEP = "--keep-cursors"
+
+
+@pytest.fixture(autouse=True)
+def _node_with_six_entries(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    create_node(trim_to=1)
+
+
+def restore(source, target, *options):
+    result = invoke("restore", "--from", source, target, *options)
+    assert result.exit_code == 0, result.output
+    return result
+
+
+def erase(source, archive):
+    assert invoke("erase", source, archive, "--id", 1).exit_code == 0
+
+
+def log_id(directory):
+    return verify_directory(directory).log_id
+
+
+def accepted_cursors(directory):
+    """Return the field of the last header, which is the one that a node uses."""
+    last_segment = max(Path(directory, "segments").iterdir())
+    header_line = last_segment.read_bytes().partition(b"\n")[0]
+    return json.loads(header_line)["segment"].get("cursors")
+
+
+def mark_committed(last_id):
+    marks = MarksFile.open(PosixFilesystem(), "data/marks")
+    marks.store_commit_mark(last_id)
+    marks.close()
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [([], None), ([KEEP], {LOG_ID: 6}), ([KEEP, "--to-id", 4], {LOG_ID: 4})],
+)
+def test_cursors_are_kept_up_to_the_restore_point_only_with_the_option(options, expected):
+    restore("backup", "new", *options)
+    assert accepted_cursors("new") == expected
+
+
+def test_advice_names_the_cursor_and_the_checkpoint_of_the_restore_point():
+    advice = restore("backup", "new", "--to-id", 4).stderr.splitlines()[-1]
+    suffix = log_id("new")[:8]
+    assert f"keep their number, with the suffix -{suffix}" in advice
+    assert advice.endswith(f"the cursor 5-{suffix} or the checkpoint 000000000000004-{suffix}")
+
+
+def test_second_restore_lowers_the_limits_that_the_first_has_kept():
+    restore("backup", "first", KEEP)
+    back_up("first", "first-backup")
+    restore("first-backup", "second", KEEP, "--to-id", 5)
+    assert accepted_cursors("second") == {LOG_ID: 5, log_id("first"): 5}
+
+
+@pytest.mark.parametrize("is_erased", [False, True], ids=["restored", "erased"])
+def test_later_restore_does_not_revive_cursors_that_a_log_has_refused(is_erased):
+    """Nodes may have started on the archive itself, and then refuse the earlier cursors too."""
+    (erase if is_erased else restore)("backup", "first")
+    assert accepted_cursors("first") is None
+    back_up("first", "first-backup")
+    restore("first-backup", "second", KEEP)
+    assert accepted_cursors("second") == {log_id("first"): 6}
+
+
+def test_cursors_survive_two_erasures_of_an_archive():
+    erase("backup", "archive")
+    assert invoke("erase", "archive", "second-archive", "--id", 2).exit_code == 0
+    restore("second-archive", "new", KEEP, "--new-backup", "new-backup")
+    assert accepted_cursors("new") == {LOG_ID: 6}
+
+
+def test_archive_that_records_no_cursors_is_refused():
+    restore("backup", "unused")
+    result = invoke("restore", "--from", "unused", "new", KEEP)
+    assert result.exit_code == 1
+    assert "does not record which cursors were valid" in result.stderr
+    assert not Path("new").exists()
+
+
+@pytest.mark.parametrize("source", ["data", "archive"])
+def test_cursors_of_a_node_directory_are_kept_only_up_to_its_last_committed_entry(source):
+    mark_committed(4)
+    erase("data", "archive")
+    result = restore(source, "new", KEEP)
+    assert accepted_cursors("new") == {LOG_ID: 4}
+    assert f"back to the cursor 5-{log_id('new')[:8]}" in result.stderr
+
+
+def test_copy_of_the_segments_alone_counts_as_a_node_directory():
+    shutil.copytree("data/segments", "copy/segments")
+    restore("copy", "new", KEEP)
+    assert accepted_cursors("new") == {LOG_ID: 0}
+
+
+@pytest.mark.parametrize(("committed_id", "warns"), [(4, True), (6, False)])
+def test_plain_restore_warns_of_entries_that_may_be_uncommitted(committed_id, warns):
+    mark_committed(committed_id)
+    warnings = json.loads(restore("data", "new", "--json").stdout)["warnings"]
+    assert any("not known to have been committed" in text for text in warnings) is warns
+
+
+@pytest.mark.parametrize("option", [[KEEP], ["--new-backup", "new-backup"]])
+def test_options_for_a_backup_are_refused_with_a_url(option):
+    result = invoke("restore", "--from", "http://127.0.0.1:1", "new", *option)
+    assert result.exit_code == 2
+    assert "need a backup" in result.stderr

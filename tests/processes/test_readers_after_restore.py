@@ -1,0 +1,236 @@
+"""A reader that follows the advice after a restore, or whose cursor was kept, skips no entry."""
+
+import re
+import sqlite3
+from contextlib import closing
+from itertools import islice
+from types import SimpleNamespace
+
+import pytest
+
+from replog import Client, OtherLogError
+from replog.credentials.tokens import add_token
+from tests.support.certificates import Authority
+from tests.support.cluster import MASTER, S1, ProcessCluster, replog
+from tests.support.previous_release import MixedCluster
+from tests.support.variants import BOTH_MODES
+from tests.support.waiting import DEADLINE_S
+
+RESTORED = [f"restored {entry_id}" for entry_id in range(1, 7)]
+LOST = ["lost 7", "lost 8"]
+NEW = ["new 7", "new 8", "new 9"]
+BEHIND_ID, END_ID, AHEAD_ID = 3, 6, 8
+
+
+class Inbox:
+    """An exactly-once consumer's database."""
+
+    def __init__(self, directory, name):
+        self.name = name
+        self._path = directory / f"{name}.db"
+        self.execute("CREATE TABLE work (message TEXT)")
+
+    def execute(self, statement):
+        with closing(sqlite3.connect(self._path)) as database, database:
+            return [row[0] for row in database.execute(statement)]
+
+    @property
+    def messages(self):
+        return self.execute("SELECT message FROM work")
+
+    def catch_up(self, client, **options):
+        def handle(entry, database):
+            database.execute("INSERT INTO work VALUES (?)", [entry.message])
+
+        with closing(sqlite3.connect(self._path)) as database:
+            client.consume_exactly_once(
+                self.name, handle, transaction=lambda: database, until_now=True, **options
+            )
+
+
+def restore_with_loss(cluster, connect, directory, *options, settings=None):
+    """Lose the last entries in a restore, and return the positions of the old log's readers."""
+    inboxes = {name: Inbox(directory, name) for name in ("behind", "quiet", "ahead")}
+    with connect() as client:
+        for message in RESTORED[:BEHIND_ID]:
+            client.append(message, topic="early")
+        inboxes["behind"].catch_up(client)
+        inboxes["quiet"].catch_up(client, topic="early")
+        for message in RESTORED[BEHIND_ID:]:
+            client.append(message)
+        master_url = cluster.url(cluster.current_master())
+        backup = replog("backup", directory / "backup", "--url", master_url, settings=settings)
+        assert backup.returncode == 0, backup.stderr
+        client.append_many(LOST)
+        inboxes["ahead"].catch_up(client)
+        suffix = next(client.read(after=0)).checkpoint.partition("-")[2]
+    for node in cluster.nodes:
+        cluster.kill(node)
+        cluster.empty(node)
+    restored = replog("restore", "--from", directory / "backup", cluster.master.data, *options)
+    assert restored.returncode == 0, restored.stderr
+    cluster.start_all()
+    with connect() as client:
+        client.append_many(NEW, w="all")
+    return SimpleNamespace(
+        cluster=cluster, connect=connect, suffix=suffix, advice=restored.stderr, **inboxes
+    )
+
+
+def messages(entries, count=None):
+    return [entry.message for entry in islice(entries, count)]
+
+
+# --- with --keep-cursors --------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def kept(tmp_path_factory):
+    """A restored cluster with TLS and tokens, whose first master has failed since."""
+    directory = tmp_path_factory.mktemp("kept")
+    authority = Authority(directory / "tls")
+    authority.certify("IP:127.0.0.1")
+    tokens = str(directory / "tokens")
+    add_token(tokens, "nodes", "node")
+    token = add_token(tokens, "tester", "admin")
+    with ProcessCluster(directory, failover=True, token=token, authority=authority) as cluster:
+        for node in cluster.node.values():
+            node.options += ("--tokens", tokens)
+        cluster.start_all().wait_voting()
+
+        def connect():
+            return Client(cluster.urls, token=token, ca=authority.file, retry_for=DEADLINE_S)
+
+        settings = {"REPLOG_TOKEN": token, "SSL_CERT_FILE": str(authority.file)}
+        log = restore_with_loss(cluster, connect, directory, "--keep-cursors", settings=settings)
+        cluster.wait_voting()
+        cluster.kill(cluster.current_master())
+        cluster.wait_for_master()
+        yield log
+
+
+@pytest.mark.parametrize("last_id", [0, BEHIND_ID, END_ID])
+def test_kept_position_continues_with_the_next_entry(kept, last_id):
+    expected = [*RESTORED, *NEW][last_id:]
+    cursor = f"{last_id + 1}-{kept.suffix}"
+    checkpoint = f"{last_id:015}-{kept.suffix}"
+    with kept.connect() as client:
+        assert messages(client.read(cursor)) == expected
+        assert messages(client.read(after=checkpoint)) == expected
+        assert messages(client.follow(cursor), len(expected)) == expected
+        assert messages(client.follow(after=checkpoint), len(expected)) == expected
+
+
+@pytest.mark.parametrize("method", [Client.read, Client.follow])
+def test_position_after_a_lost_entry_is_refused_although_its_id_exists_again(kept, method):
+    lost_id = END_ID + 1
+    with kept.connect() as client:
+        with pytest.raises(OtherLogError):
+            next(method(client, f"{lost_id + 1}-{kept.suffix}"))
+        with pytest.raises(OtherLogError):
+            next(method(client, after=f"{lost_id:015}-{kept.suffix}"))
+
+
+def test_exactly_once_consumer_that_was_behind_needs_only_a_restart(kept):
+    with kept.connect() as client:
+        kept.behind.catch_up(client)
+    assert kept.behind.messages == [*RESTORED, *NEW]
+
+
+def test_exactly_once_consumer_that_has_processed_lost_entries_stops(kept):
+    with kept.connect() as client, pytest.raises(OtherLogError):
+        kept.ahead.catch_up(client)
+    assert kept.ahead.messages == [*RESTORED, *LOST]
+
+
+def test_quiet_consumer_renews_its_checkpoint_before_a_trim_can_expire_it(kept):
+    with kept.connect() as client:
+        kept.quiet.catch_up(client, topic="early")
+        suffix = next(client.read(after=0)).checkpoint.partition("-")[2]
+    stored = kept.quiet.execute("SELECT checkpoint FROM replog_checkpoints")
+    assert stored == [f"{BEHIND_ID:015}-{suffix}"]
+    assert suffix != kept.suffix
+
+
+@pytest.mark.slow
+@BOTH_MODES
+def test_previous_release_serves_a_kept_log_and_lets_no_reader_skip(tmp_path, failover):
+    with MixedCluster(tmp_path, previous=[S1], failover=failover) as cluster:
+        cluster.start_all()
+        settings = cluster.client_settings
+        log = restore_with_loss(
+            cluster, cluster.client, tmp_path, "--keep-cursors", settings=settings
+        )
+        cluster.wait_for_equal_logs()
+        for node in cluster.nodes:
+            kept = cluster.request(node, "GET", f"/logs?from={BEHIND_ID + 1}-{log.suffix}")
+            if kept.status_code != 409 or node not in cluster.previous:
+                assert [entry["message"] for entry in kept.json()] == [*RESTORED, *NEW][BEHIND_ID:]
+            lost = cluster.request(node, "GET", f"/logs?from={AHEAD_ID + 1}-{log.suffix}")
+            assert lost.status_code == 409
+
+
+# --- without the option ---------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def plain(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("plain")
+    with ProcessCluster(directory, secondaries=0) as cluster:
+        cluster.start_all()
+        yield restore_with_loss(cluster, lambda: Client(cluster.urls), directory)
+
+
+def advice_of_restore(log):
+    return log.advice
+
+
+def advice_of_route(log):
+    return log.cluster.request(MASTER, "GET", f"/logs?from=4-{log.suffix}").json()["detail"]
+
+
+def advice_of_client(method):
+    def get_advice(log):
+        with log.connect() as client, pytest.raises(OtherLogError) as raised:
+            next(method(client, f"4-{log.suffix}"))
+        return str(raised.value)
+
+    return get_advice
+
+
+@pytest.mark.parametrize(
+    "get_advice",
+    [advice_of_restore, advice_of_route, *map(advice_of_client, (Client.read, Client.follow))],
+    ids=["restore", "route", "read", "follow"],
+)
+def test_reader_that_was_behind_keeps_its_number(plain, get_advice):
+    advice = re.search(r"keep [^.]*number[^.]* suffix (?:to )?-(\w{8})", get_advice(plain))
+    with plain.connect() as client:
+        entries = client.read(f"{BEHIND_ID + 1}-{advice[1]}")
+        assert messages(entries) == [*RESTORED, *NEW][BEHIND_ID:]
+
+
+def test_reader_that_was_ahead_goes_back_to_the_printed_position(plain):
+    advice = re.search(r"the cursor (\S+) or the checkpoint (\S+)", plain.advice)
+    with plain.connect() as client:
+        assert messages(client.read(advice[1])) == NEW
+        assert messages(client.read(after=advice[2])) == NEW
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"), [("behind", [*RESTORED, *NEW]), ("ahead", [*RESTORED, *LOST, *NEW])]
+)
+def test_exactly_once_consumer_continues_with_the_checkpoint_that_its_error_advises(
+    plain, name, expected
+):
+    inbox = getattr(plain, name)
+    [restored_id] = plain.cluster.request(MASTER, "GET", "/origins").json()["origins"].values()
+    with plain.connect() as client:
+        with pytest.raises(OtherLogError) as raised:
+            inbox.catch_up(client)
+        advice = re.search(r"If that id is (\d+) or higher, store \d+-(\w+)", str(raised.value))
+        last_id = min(int(advice[1]), restored_id)
+        statement = raised.value.consequence.partition(": ")[2]
+        inbox.execute(statement.replace("VALUE", f"{last_id:015}-{advice[2]}"))
+        inbox.catch_up(client)
+    assert inbox.messages == expected
