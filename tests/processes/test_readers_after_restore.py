@@ -211,10 +211,10 @@ def test_reader_that_was_behind_keeps_its_number(plain, get_advice):
 
 
 def test_reader_that_was_ahead_goes_back_to_the_printed_position(plain):
-    advice = re.search(r"the cursor (\S+) or the checkpoint (\S+)", plain.advice)
+    advice = re.search(r"the checkpoint (\S+) or the cursor (\S+)", plain.advice)
     with plain.connect() as client:
-        assert messages(client.read(advice[1])) == NEW
-        assert messages(client.read(after=advice[2])) == NEW
+        assert messages(client.read(advice[2])) == NEW
+        assert messages(client.read(after=advice[1])) == NEW
 
 
 @pytest.mark.parametrize(

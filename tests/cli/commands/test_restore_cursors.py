@@ -62,7 +62,7 @@ def test_advice_names_the_cursor_and_the_checkpoint_of_the_restore_point():
     advice = restore("backup", "new", "--to-id", 4).stderr.splitlines()[-1]
     suffix = log_id("new")[:8]
     assert f"keep their number, with the suffix -{suffix}" in advice
-    assert advice.endswith(f"the cursor 5-{suffix} or the checkpoint 000000000000004-{suffix}")
+    assert advice.endswith(f"the checkpoint 000000000000004-{suffix} or the cursor 5-{suffix}")
 
 
 def test_second_restore_lowers_the_limits_that_the_first_has_kept():
@@ -103,7 +103,7 @@ def test_cursors_of_a_node_directory_are_kept_only_up_to_its_last_committed_entr
     erase("data", "archive")
     result = restore(source, "new", KEEP)
     assert accepted_cursors("new") == {LOG_ID: 4}
-    assert f"back to the cursor 5-{log_id('new')[:8]}" in result.stderr
+    assert f"the cursor 5-{log_id('new')[:8]}, even if" in result.stderr
 
 
 def test_copy_of_the_segments_alone_counts_as_a_node_directory():
