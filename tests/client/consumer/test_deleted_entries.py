@@ -1,0 +1,115 @@
+"""What a consumer does about failed entries that a trim has deleted, in a simulated cluster."""
+
+import pytest
+
+from replog.client.consumer.source import ConsumerSource
+from replog.client.consumer.waiting import DELETED_ERROR
+from replog.core.consumers import FailedEntryAction, ResolveFailedEntry
+from tests.client.consumer.handlers import Handler, fill, is_over
+
+ALL_POLICIES = pytest.mark.parametrize(
+    "options",
+    [{}, {"workers": 4}, {"order_per_topic": True}, {"order_per_topic": True, "workers": 4}],
+    ids=str,
+)
+
+
+@pytest.fixture(autouse=True)
+def list_of_three(monkeypatch):
+    monkeypatch.setattr("replog.client.consumer.progress.FAILED_ENTRIES_MAX", 3)
+
+
+def start(world, **options):
+    """Start a process whose handler accepts only the topic `good`."""
+    handler = Handler(world, fails=lambda entry: entry.topic != "good")
+    if options.get("until_now") or not options.get("order_per_topic"):
+        options["tries"] = 1
+    return world.run_process(handler, **options), handler
+
+
+def run_once(world, **options):
+    process, handler = start(world, until_now=True, **options)
+    world.run_until(lambda: is_over(process))
+    process.kill()
+    return handler
+
+
+def wait_for_list(world, *ids):
+    world.run_until(lambda: world.consumer and world.consumer.failed.keys() == set(ids))
+
+
+@ALL_POLICIES
+def test_deleted_entry_stays_listed_until_it_is_dismissed(world, options):
+    fill(world, 2, "bad", "good")
+    run_once(world, **options)
+    world.first_id = 2
+    for _ in range(2):
+        world.send_as_operator(ResolveFailedEntry(1, FailedEntryAction.RETRY))
+        assert run_once(world, **options).ids == []
+        assert world.consumer.failed == {1: DELETED_ERROR}
+    world.send_as_operator(ResolveFailedEntry(1, FailedEntryAction.DISMISS))
+    run_once(world, **options)
+    assert world.consumer.failed == {}
+
+
+@ALL_POLICIES
+def test_start_reads_only_one_of_the_deleted_entries(world, monkeypatch, options):
+    """With a node down, each such read waits for that node."""
+    fill(world, 3, "bad")
+    run_once(world, **options)
+    world.first_id = 4
+    read_page = ConsumerSource.read_page
+    read_ids = []
+
+    def record_read(source, first_id, *arguments, **keywords):
+        read_ids.append(first_id)
+        return read_page(source, first_id, *arguments, **keywords)
+
+    monkeypatch.setattr(ConsumerSource, "read_page", record_read)
+    run_once(world, **options)
+    assert world.consumer.failed == dict.fromkeys([1, 2, 3], DELETED_ERROR)
+    assert [entry_id for entry_id in read_ids if entry_id < 4] == [1]
+
+
+@ALL_POLICIES
+@pytest.mark.parametrize("is_restarted", [True, False])
+def test_full_list_of_deleted_entries_blocks_nothing(world, caplog, options, is_restarted):
+    fill(world, 3, "bad")
+    if is_restarted:
+        run_once(world, **options)
+        world.first_id = 4
+    _, handler = start(world, **options)
+    wait_for_list(world, 1, 2, 3)
+    world.first_id = 4
+    fill(world, 2, "other", "good")
+    world.run_until(lambda: world.handled_id == 5)
+    assert world.consumer.failed.keys() == {2, 3, 4}
+    assert 5 in handler.ids
+    assert "gives up entry 1," in caplog.text
+
+
+@ALL_POLICIES
+def test_blocked_consumer_continues_once_a_listed_entry_is_deleted(world, options):
+    fill(world, 4, "a", "b", "c", "d")
+    start(world, **options)
+    world.run(30.0)
+    [blocking_id] = {1, 2, 3, 4} - world.consumer.failed.keys()
+    assert world.consumer.stuck.id == blocking_id > 1
+    world.first_id = 2
+    world.run_until(lambda: world.handled_id == 4, within_s=90.0)
+    assert world.consumer.failed.keys() == {2, 3, 4}
+
+
+@pytest.mark.parametrize("options", [{}, {"order_per_topic": True}], ids=str)
+def test_outage_gives_up_no_entry_for_another_deleted_one(world, options):
+    """Only this process still has entry 4, and delivers it once the receiver is back."""
+    fill(world, 5, "bad")
+    _, handler = start(world, **options)
+    world.run_until(lambda: world.consumer and world.consumer.stuck)
+    world.first_id = 6
+    world.run(70.0)
+    assert (world.consumer.failed.keys(), world.handled_id) == ({1, 2, 3}, 3)
+    handler.fails = lambda _: False
+    handler.calls.clear()
+    world.run_until(lambda: world.handled_id == 5, within_s=90.0)
+    assert {4, 5} <= set(handler.ids)
