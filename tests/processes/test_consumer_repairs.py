@@ -107,6 +107,26 @@ def test_printed_statement_moves_an_exactly_once_consumer_only_once(cluster, cli
     assert receiver.accepted_ids == [1, 3, 4]
 
 
+def test_reset_does_not_claim_to_move_an_exactly_once_consumer(cluster, client, tmp_path):
+    transaction = partial(sqlite_transaction, tmp_path / "ledger.db")
+    receiver = Receiver(set())
+    consume = partial(client.consume_exactly_once, transaction=transaction, until_now=True)
+    consume("ledger", receiver)
+    reset = cluster.run("consumers", "set", "ledger", "--from", "1")
+    assert reset.returncode == 0
+    assert reset.stderr.endswith("continues from its checkpoint\n")
+    consume("ledger", receiver)
+    assert receiver.accepted_ids == [1, 2, 3, 4]
+
+    # The reset is still stored, for a consumer that has stopped keeping a checkpoint.
+    cluster.run("consumers", "set", "ledger", "--from", "4")
+    client.consume("ledger", receiver, until_now=True)
+    assert receiver.accepted_ids == [1, 2, 3, 4, 4]
+    assert (
+        "continues from entry 2" in cluster.run("consumers", "set", "ledger", "--from", "2").stderr
+    )
+
+
 @pytest.mark.parametrize(
     "option", [{"tries": 1}, pytest.param({"order_per_topic": True}, marks=pytest.mark.slow)]
 )

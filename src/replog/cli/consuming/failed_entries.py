@@ -130,10 +130,12 @@ def is_list_full(failed: Mapping[int, str]) -> bool:
 def describe_full_list(name: str, stuck_id: int | None) -> str:
     from replog.core.consumers import FAILED_ENTRIES_MAX
 
-    blocked = "the next entry that fails or waits" if stuck_id is None else f"entry {stuck_id}"
+    effect = f"entry {stuck_id} blocks"
+    if stuck_id is None:
+        effect = "the next entry that fails or waits can block"
     return (
         f"the list of failed entries of {name} is full ({FAILED_ENTRIES_MAX} entries), so "
-        f"{blocked} blocks the consumer"
+        f"{effect} the consumer"
     )
 
 

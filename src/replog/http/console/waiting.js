@@ -1,10 +1,12 @@
-// Reads the errors by which `--order-per-topic` marks the entries that wait behind a failed one.
+// Reads the errors by which a consumer marks deleted entries, and those that wait for a failed one.
 //
 // `replog.client.consumer.waiting` defines the format, and a test compares the two.
 
 const LIST_FULL_PREFIX = 'the list is full; '
 const WAITING_PATTERN = new RegExp(`^(${LIST_FULL_PREFIX})?waits for entry ([1-9][0-9]{0,15})$`)
 export const FAILED_ENTRIES_MAX = 100
+/** The error of a listed entry that the consumer has tried to read again, and no longer has. */
+export const DELETED_ERROR = 'deleted from the log before it was delivered'
 
 /** Return the id that an entry with this error waits for, or null if it has itself failed. */
 export const parseWaiting = error => Number(WAITING_PATTERN.exec(error)?.[2]) || null
