@@ -52,10 +52,11 @@ def _find_settings(unit_file: Path) -> dict[str, list[Path]]:
     if unit_file.stem.endswith("@"):
         directories += unit_file.parent.glob(f"{unit_file.stem}?*.service.d")
     files = {directory.stem: sorted(directory.glob("*.conf")) for directory in directories}
-    files[unit_file.name].append(unit_file)
     for service in layout.find_configured_services():
         if service.unit_file == unit_file:
             files.setdefault(service.unit, []).extend([service.token_file, service.settings_file])
+    # The unit comes last, so that the warning names the environment file that the user must edit.
+    files[unit_file.name].append(unit_file)
     return files
 
 
