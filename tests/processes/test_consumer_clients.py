@@ -126,7 +126,7 @@ def test_commands_warn_only_about_a_start_in_the_future(
     for result in (created, moved):
         assert result.exit_code == 0
         assert (f"in the future, so it stands for entry {next_id}." in result.stderr) is is_future
-    assert f"continues from entry {consumer_state(client, name).handled_id + 1}\n" in moved.stderr
+    assert f"continues from entry {consumer_state(client, name).handled_id + 1} " in moved.stderr
 
 
 def test_handler_that_returns_a_coroutine_is_refused_at_the_first_entry(client, name):

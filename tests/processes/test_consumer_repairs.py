@@ -115,6 +115,8 @@ def test_reset_does_not_claim_to_move_an_exactly_once_consumer(cluster, client, 
     reset = cluster.run("consumers", "set", "ledger", "--from", "1")
     assert reset.returncode == 0
     assert reset.stderr.endswith("continues from its checkpoint\n")
+    repeated = cluster.run("consumers", "set", "ledger", "--from", "1")
+    assert repeated.stderr.endswith("(unless it keeps its own checkpoint)\n")
     consume("ledger", receiver)
     assert receiver.accepted_ids == [1, 2, 3, 4]
 
