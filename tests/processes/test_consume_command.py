@@ -51,6 +51,12 @@ def test_fail_on_error_reports_a_deleted_entry_until_it_is_dismissed(url, option
     assert run_job(url, name, "--fail-on-error", *options).exit_code == 0
 
 
+def test_fail_on_error_reports_a_deleted_entry_if_a_proxy_hides_the_first_id(url, monkeypatch):
+    store_failure(url, "proxied", 2)
+    monkeypatch.setattr("replog.cli.consuming.deleted_entries.fetch_first_id", lambda _: 1)
+    assert run_job(url, "proxied", "--fail-on-error").exit_code == ExitCode.ENTRY_FAILED
+
+
 def test_fail_on_error_ignores_a_retained_entry_that_the_filters_exclude(url):
     store_failure(url, "narrowed", FIRST_KEPT_ID)
     assert run_job(url, "narrowed", "--fail-on-error", "--where", "absent=1").exit_code == 0
