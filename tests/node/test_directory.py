@@ -30,7 +30,7 @@ from tests.support.nodes import Nodes, until
 async def test_second_node_cannot_open_a_locked_directory(nodes, tmp_path):
     await nodes.master()
     (tmp_path / "other").symlink_to(tmp_path / "master")
-    with pytest.raises(DirectoryLockedError, match="stop it first"):
+    with pytest.raises(DirectoryLockedError, match="stop that process first"):
         await nodes.master(name="other")
 
 

@@ -39,7 +39,7 @@ def test_node_creates_no_log_on_an_unmounted_disk_but_opens_one(single, list_in_
     list_in_fstab(node.data)
     node.start()
     assert node.wait_for_exit() == ExitCode.ENVIRONMENT
-    assert f"lists a disk at {node.data}, but it is not mounted" in node.output()
+    assert f"lists a disk at {node.data}, but that disk is not mounted" in node.output()
     assert not node.data.exists()
 
     list_in_fstab()

@@ -95,8 +95,8 @@ def _missing_feature_in_text(parameter: str, detail: str) -> str | None:
 def _refuses_several_topics(problem: Problem, call: NodeRequest) -> bool:
     """Return whether a node up to release 1.7.0 has refused a read for its second topic.
 
-    Such a node tells a limited token that it lacks the right, even if it has it for every topic.
-    A newer node names the topic that it refuses.
+    Such a node tells a limited token that the token lacks the right, even if the token has that
+    right for every topic. A newer node names the topic that it refuses.
     """
     if "code" in problem.members or len(re.findall(r"[?&]topic=", call.request.path)) < 2:
         return False

@@ -270,7 +270,7 @@ class Certificate:
     def _host_problem(self) -> str:
         return (
             f"this node advertises {self._host}, which the certificate {self._cert} does not "
-            "list, so appends through other nodes fail while it is the master"
+            "list, so appends through other nodes fail while this node is the master"
         )
 
     def reload(self) -> None:
@@ -321,7 +321,7 @@ class Certificate:
         if host is not None and host != self._host and not self._files.lists(host):
             log.warning(
                 "the certificate %s does not list %s, the host of advertise_url, so clients reject "
-                "it unless a proxy with its own certificate serves that URL",
+                "the certificate unless a proxy with its own certificate serves that URL",
                 self._cert,
                 host,
             )
@@ -329,7 +329,7 @@ class Certificate:
     def _require_no_worse(self, new: _LoadedFiles) -> None:
         """Refuse files that would lock out nodes or clients that can connect now."""
         old = self._files
-        override = "To use it anyway, restart the node"
+        override = "To use the new certificate anyway, restart the node"
         if old.leaf.expires_s < time.time():
             return
         for host in filter(None, (self._host, self._client_host)):

@@ -51,7 +51,7 @@ _UNKNOWN_OUTCOMES: Final = frozenset({"outcome-unknown", "no-answer", "internal-
 
 _REMEDY_BY_STATUS: Final = {
     401: "give the sender a valid token, as `Authorization: Bearer TOKEN`",
-    403: "correct the sender's topic, or give it a token that may append there",
+    403: "correct the sender's topic, or give the sender a token that may append there",
     413: "make the sender's batches or records smaller",
     429: "look for a runaway writer, or raise append_bytes_per_minute",
 }
@@ -184,7 +184,7 @@ def _warning_about(group: RefusalGroup, refusals: _Refusals) -> SetupWarning:
         verb = "refused"
         advice = (
             f"if this continues, {_remedy_for(group.status)}. Unless the sender has retried "
-            "successfully, check whether the log lacks its entries"
+            "successfully, check whether the log lacks the sender's entries"
         )
     detail = f" ({_describe_source(group)})"
     # The other responses describe a state that may have ended, such as a full disk.
@@ -202,7 +202,7 @@ def _warning_about(group: RefusalGroup, refusals: _Refusals) -> SetupWarning:
 
 def _remedy_for(status: int) -> str:
     if status >= 500:
-        return "fix its cause"
+        return "fix the cause"
     return _REMEDY_BY_STATUS.get(status, "correct the sender's URL, headers or format")
 
 

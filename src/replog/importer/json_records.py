@@ -159,8 +159,8 @@ class _JsonScanner:
         if len(self._text) - self._offset > self._value_chars_max:
             raise self._source.error(
                 self.line,
-                "the record is larger than message_bytes_max allows; if it holds an array of "
-                "records, name that field with --split",
+                "the record is larger than message_bytes_max allows; if the record holds an array "
+                "of records, name that field with --split",
             )
         if chunk := next(self._chunks, ""):
             self._text = self._text[self._offset :] + chunk

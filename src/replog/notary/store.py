@@ -54,14 +54,15 @@ class CheckpointStore:
         except ValueError:
             raise NotaryFileError(
                 f"{directory.path(PRIVATE_KEY_FILE)} is corrupt: it has {len(seed)} bytes instead "
-                "of 32. Restore it, or start a new directory"
+                "of 32. Restore the file, or start a new directory"
             ) from None
         self.verifier = self._signer.verifier
         if not self.verifier.has_signed(stored):
             raise NotaryFileError(
                 f"{directory.path(CHECKPOINT_FILE)} is not signed by "
                 f"{directory.path(PRIVATE_KEY_FILE)}: one of them "
-                "is corrupt or belongs to another notary. Restore it, or start a new directory"
+                "is corrupt or belongs to another notary. Restore that file, or start a new "
+                "directory"
             )
         # Safety: continuing from an old copy of `checkpoint` could sign a tree that contradicts
         # one that was signed since.

@@ -120,13 +120,14 @@ def _check_message(column: _Column) -> Iterator[SchemaProblem]:
         yield SchemaProblem(
             Severity.WARNING,
             "its column message has the type json, so MySQL reorders keys and rounds numbers to "
-            "about 17 digits; to keep the text, declare it as longtext CHARACTER SET utf8mb4",
+            "about 17 digits; to keep the text, declare the column as longtext CHARACTER SET "
+            "utf8mb4",
         )
     elif not is_long or not holds_unicode:
         yield SchemaProblem(
             Severity.WARNING,
             "its column message cannot hold every message, and a session that is not strict "
-            "silently alters such a message; declare it as longtext CHARACTER SET utf8mb4",
+            "silently alters such a message; declare the column as longtext CHARACTER SET utf8mb4",
         )
 
 

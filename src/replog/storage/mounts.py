@@ -48,8 +48,8 @@ def require_mounted(directory: str) -> None:
             return
         if path in expected:
             raise StorageError(
-                f"{given} cannot be used: {FSTAB} lists a disk at {path}, but it is not mounted. "
-                "Mount it, or remove its line if you no longer use that disk"
+                f"{given} cannot be used: {FSTAB} lists a disk at {path}, but that disk is not "
+                "mounted. Mount the disk, or remove its line if you no longer use that disk"
             )
 
 

@@ -36,7 +36,7 @@ The text remains in {source} and in every other copy. To finish (see docs/operat
    replog restore --from {archive} DATA_DIR --new-backup BACKUP --keep-cursors
    Omit --keep-cursors for an event store. Once all nodes are voters, restart the writers and
    consumers, and give mirrors a new stream.
-2. If the log has a notary, it exits with code 7 and lists the ids. Its operator confirms them:
+2. The notary, if there is one, exits with code 7 and lists the ids. Its operator confirms them:
    replog notary DIR --once --accept-erased
 3. Check that the new backup is intact, and starts at the same entry as the old backup:
    replog verify BACKUP DATA_DIR
@@ -77,7 +77,7 @@ def write_archive(old: VerifiedDirectory, target: RestoreTarget, plan: ErasurePl
     except SizeLimitError:
         fail(
             "nothing was erased, because a batch would exceed the size limit with the hashes and "
-            "salts that an erasure adds. Only a trim can remove its entries",
+            "salts that an erasure adds. Only a trim can remove that batch's entries",
             ExitCode.ENVIRONMENT,
         )
     stored = verify_directory(target.directory)

@@ -71,7 +71,7 @@ def offer_skip(suggest: Suggest, consumer: replog.Consumer, first_id: int) -> st
     if is_list_full(consumer.failed):
         return "The entry cannot be marked as failed while that list is full"
     if parse_waiting(consumer.last_error or ""):
-        return "The entry only waits for another one, and the list has room for it again"
+        return "The entry only waits for another one, and the list has room for this entry again"
     if consumer.handled_id + 1 < entry_id:
         return (
             f"Moving past it now would also skip entry {consumer.handled_id + 1}, which is not "

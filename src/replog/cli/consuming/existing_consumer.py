@@ -29,9 +29,9 @@ def fetch_stored_consumer(
         return consumer
     problem = (
         f"the consumer {name} was deleted, is missing from a restored log, or was never set. "
-        f"{EXISTING_CONSUMER_VARIABLE} forbids creating it, which could repeat the whole log. "
-        f"To continue, run `replog consumers set {name} --from POSITION`. If this process's token "
-        "is limited to some topics, use that token"
+        f"{EXISTING_CONSUMER_VARIABLE} forbids creating the consumer, which could repeat the whole "
+        f"log. To continue, run `replog consumers set {name} --from POSITION`. If this process's "
+        "token is limited to some topics, use that token"
     )
     if not may_wait:
         fail(problem, ExitCode.NOT_FOUND)

@@ -108,7 +108,7 @@ def _scan_message(text: str, start: int, bytes_max: int) -> tuple[str, int]:
             break
         if end - sum(window.count(space, 0, end) for space in " \t\r\n") > bytes_max:
             raise MessageTooLongError(
-                f"The message exceeds the limit of {bytes_max} bytes. Split it."
+                f"The message exceeds the limit of {bytes_max} bytes. Split the message."
             )
         size *= 2
     try:

@@ -119,7 +119,7 @@ ACKS_OPERATION = describe_operation(
 HEAD_ACKS_OPERATION = describe_operation(
     "head_acks",
     "Get only the headers of GET /logs/{id}/acks",
-    "Returns 200 if the entry is in the log. With `wait`, it waits like GET.",
+    "Returns 200 if the entry is in the log. With `wait`, the request waits like GET.",
     parameters=PARAMETERS,
     responses=describe_responses({"description": "The entry exists."}, *_PROBLEMS, has_body=False),
 )
@@ -226,7 +226,8 @@ class AcksRoute:
             where = "" if "" in key_scope else " in a topic to which this token may append"
             detail = (
                 f"Entry {entry_id} does not have this idempotency key{where}. If your append with "
-                "the key got this id, the log has lost it: append it again with the same key."
+                "the key got this id, the log has lost that append: send it again with the same "
+                "key."
             )
             raise HttpError(self._refusal_problem(Refused(RefusalReason.UNKNOWN_ID, detail)))
 

@@ -62,7 +62,8 @@ def _decode_and_validate(
     size_max = limits.batch_body_bytes_max
     if len(body) > size_max:
         detail = (
-            f"The body is larger than {size_max} bytes, which is the limit of a batch. Split it."
+            f"The body is larger than {size_max} bytes, which is the limit of a batch. Split the "
+            "batch."
         )
         raise http_error("too-large", detail, limit=size_max)
     options = parse_options({}, query, headers)

@@ -414,7 +414,7 @@ class IngestRoute:
             problem = ProblemDetails(
                 PROBLEMS["not-ready"],
                 "This node is a secondary and cannot forward the request to a master. "
-                "Retry later, or send it to the master.",
+                "Retry later, or send the request to the master.",
             )
         self._appends.outcomes[problem.kind.name] += 1
         return problem_response(problem)

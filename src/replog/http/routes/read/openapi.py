@@ -19,12 +19,12 @@ _RESPONSE_HEADER_DOCS = {
     "Log-Committed": "The last id that was visible to this read, such as `1042`.",
     "Log-Head": (
         "The last id on this node's disk and the hash of the log at that id, as in `1042;9c2a…`. "
-        "It may be ahead of the last committed id."
+        "This id may be ahead of the last committed id."
     ),
     "Log-First": "The id of the oldest entry that is still stored; `1` unless the log was trimmed.",
     "Log-Next": (
         "The cursor for the next read, such as `1043-1f3a9c2b`. Save it and pass it as `from`. A "
-        "different log rejects it."
+        "different log rejects the cursor."
     ),
     "Log-Level": "The consistency level of the read: `committed` or `master`.",
     "Log-Lag": (
@@ -39,12 +39,12 @@ _RESPONSE_HEADER_DOCS = {
     "Cache-Control": "`no-cache` if the response has an ETag, otherwise `no-store`.",
     "ETag": (
         "Sent for responses that never change: a single entry, or a full page of `limit` entries. "
-        "It identifies the log, the id range, the hash, the format and the content coding."
+        "The ETag identifies the log, the id range, the hash, the format and the content coding."
     ),
 }
 _LINK_HEADER_DOC = {
     "Link": "A link to the next page, sent if there are more entries than `limit`: "
-    '`<logs?from=…&limit=…>; rel="next"`. With `scan_for`, it is sent while entries remain '
+    '`<logs?from=…&limit=…>; rel="next"`. With `scan_for`, the link is sent while entries remain '
     'to be searched, and `rel="prev"` continues a search with `last`.'
 }
 _CONTENT_ENCODING_DOC = {
