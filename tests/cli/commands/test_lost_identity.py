@@ -59,7 +59,7 @@ def test_only_node_is_restored_from_its_own_directory(tmp_path):
     old = tmp_path / "old"
     OldLog(entries=30, segments=3).write(old)
     (old / "node.json").write_text("{")
-    assert "restore from it as from a backup" in last_line(old, "--role", "master")
+    assert "restore from that directory as from a backup" in last_line(old, "--role", "master")
     (old / "node.json").unlink()
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         done = replog("restore", "--from", old, cluster.master.data)
@@ -77,7 +77,7 @@ def test_error_distinguishes_a_damaged_identity_from_a_lost_one(data):
 def test_only_advice_for_an_unfinished_restore_is_to_repeat_it(data, is_restoring):
     set_state(data, log_id=None, is_restoring=is_restoring)
     line = last_line(data, "--role", "master").lower()
-    assert ("repeat the restore" in line, "restore from it" in line) == (True, False)
+    assert ("repeat the restore" in line, "restore from that directory" in line) == (True, False)
 
 
 def test_damaged_identity_without_segments_gets_no_restore_advice(data):
