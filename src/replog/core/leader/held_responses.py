@@ -21,7 +21,7 @@ from replog.core.types import NO_ENTRY, EntryId, Tick
 _UNCONFIRMED = Refused(
     RefusalReason.NOT_READY,
     "the request timed out before a majority confirmed the master's log; this attempt stored "
-    "nothing, though an earlier one may have: send it again with the same idempotency key",
+    "nothing, though an earlier one may have: send the request again with the same idempotency key",
 )
 
 

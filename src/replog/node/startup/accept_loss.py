@@ -68,8 +68,9 @@ async def _reason_to_keep(
     suppliers = [url for url, answer in zip(urls, answers, strict=True) if answer]
     if suppliers:
         return (
-            f"The node will try to repair it from {' or '.join(suppliers)}. If that keeps failing, "
-            "the flag gives it up only with --take-over, and while no such node runs"
+            f"The node will try to repair the range from {' or '.join(suppliers)}. If that keeps "
+            "failing, the flag gives the range up only with --take-over, and while no such node "
+            "runs"
         )
     silent = [url for url, answer in zip(urls, answers, strict=True) if answer is None]
     has_majority = 1 + len(urls) - len(silent) >= majority(1 + len(urls))
