@@ -1,8 +1,9 @@
 """Fake programs for the machines of `machines.py`. Usage: `fake_programs.py NAME ARGUMENTS`.
 
 `apt-get` does nothing, because the packages are already installed. `git clone` copies this
-checkout, and creates a virtual environment with its packages. `systemctl` starts and stops the
-command of a unit file, and `systemd-run` runs one to its end. `journalctl` prints its output.
+checkout, and creates a virtual environment with its packages. `apt install` installs such a copy
+in place of the Debian package, which tests/package covers. `systemctl` starts and stops the command
+of a unit file, and `systemd-run` runs one to its end. `journalctl` prints its output.
 """
 
 from __future__ import annotations
@@ -47,6 +48,12 @@ def git(*arguments: str) -> None:
     program = environment / "bin" / "replog"
     program.write_text(f"#!{environment}/bin/python\nfrom replog.__main__ import main\nmain()\n")
     program.chmod(0o755)
+
+
+def apt(*arguments: str) -> None:
+    assert arguments == ("install", "./replog_VERSION_amd64.deb"), arguments
+    git("clone", "/opt/replog")
+    subprocess.run(["sh", "/opt/replog/requirements/install.sh"], check=True)
 
 
 def systemctl(*arguments: str) -> None:
@@ -122,6 +129,7 @@ def stop(unit: str) -> None:
 def main() -> None:
     name, *arguments = sys.argv[1:]
     programs = {
+        "apt": apt,
         "git": git,
         "journalctl": journalctl,
         "systemctl": systemctl,

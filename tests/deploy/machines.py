@@ -20,7 +20,7 @@ from tests.support.launching import ROOT
 from tests.support.namespaces import Network
 from tests.support.waiting import DEADLINE_S
 
-FAKE_PROGRAMS = ("apt-get", "git", "journalctl", "systemctl", "systemd-run")
+FAKE_PROGRAMS = ("apt", "apt-get", "git", "journalctl", "systemctl", "systemd-run")
 HOST_DIRECTORIES = {
     "/opt/host/checkout": str(ROOT),
     "/opt/host/python": sys.base_prefix,
