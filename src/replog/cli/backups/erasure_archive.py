@@ -18,11 +18,8 @@ from replog.backup.verification import VerifiedDirectory
 from replog.cli.backups.backup_location import is_bucket
 from replog.cli.backups.backup_restore import create_log
 from replog.cli.backups.directory_check import verify_directory
-from replog.cli.backups.erasure_review import (
-    REMAINING_TEXT_ADVICE,
-    describe_exclusions,
-    print_traces,
-)
+from replog.cli.backups.erasure_review import REMAINING_TEXT_ADVICE, print_traces
+from replog.cli.backups.text_options import describe_exclusions
 from replog.cli.output import ExitCode, OutputFormat, fail, print_note
 from replog.client.results import LOG_ID_PREFIX_DIGITS
 from replog.core.text import describe_ids
@@ -30,9 +27,13 @@ from replog.node.startup.restore_target import RestoreTarget
 from replog.storage.format.lines import SizeLimitError
 
 _NEXT_STEPS: Final = """\
-The text remains in {source} and in every other copy. To finish (see docs/operations/erase.md):
-1. With the nodes stopped, move their data directories and the old backup aside, or choose a new
-   prefix in the bucket. On one node, restore the archive, and then start all nodes:
+The text remains in {source} and in every other copy.
+If that is an earlier backup or archive, do not restore the result. Keep it as the replacement: see
+docs/operations/erase.md#earlier-backups-and-archives. Otherwise finish as that page describes:
+1. Stop the nodes, and run `replog verify DATA_DIR` on each. If one has entries after {last_id},
+   back those up and erase again, or they are lost. Move the data directories and the old backup
+   aside, or choose a new prefix in the bucket. Restore the archive on one node, and start all
+   nodes:
    replog restore --from {archive} DATA_DIR --new-backup BACKUP --keep-cursors
    Omit --keep-cursors for an event store. Once all nodes are voters, restart the writers and
    consumers, and give mirrors a new stream.
@@ -40,10 +41,12 @@ The text remains in {source} and in every other copy. To finish (see docs/operat
    replog notary DIR --once --accept-erased
 3. Check that the new backup is intact, and starts at the same entry as the old backup:
    replog verify BACKUP DATA_DIR
-4. Only then delete the archive, the old backup and the old data directories. Check each machine:
+4. Only then delete the archive, the old backup and the old data directories. Any earlier backup or
+   archive may have the only copy of its entries, so erase that one too. Check each machine:
    replog leftovers PATH... {search_options}
 5. Delete the text from mirrors, exports, proofs and the databases of consumers.
-A node can also start on the archive itself. Stored cursors then need the suffix -{suffix}."""
+A node can also start on the archive itself, which you then must not delete. In that case, start a
+new backup, and give stored cursors the suffix -{suffix}."""
 
 
 def check_locations(source: str, target: str) -> None:
@@ -105,7 +108,9 @@ def print_result(
         }
         print(json.dumps(fields), flush=True)
     else:
-        subject = describe_ids(plan.ids) if plan.ids else "only the errors of consumers"
+        subject = "only the errors and process names of consumers"
+        if plan.ids:
+            subject = describe_ids(plan.ids)
         extent = f"entries {old.first_id} to {new.head.last_id}"
         print(f"erased {subject}; {target} holds {extent}", flush=True)
     if plan.unsalted_ids:
@@ -128,6 +133,7 @@ def print_next_steps(source: str, target: str, new: RestoredLog, selection: Sele
     steps = _NEXT_STEPS.format(
         source=source,
         archive=shlex.quote(target),
+        last_id=new.head.last_id,
         search_options=shlex.join(options) if selection.text.texts else "--contains TEXT",
         suffix=new.log_id[:LOG_ID_PREFIX_DIGITS],
     )
@@ -144,7 +150,8 @@ def require_text_gone(target: str, selection: Selection) -> None:
             fail(f"the text may remain, because {result.describe()}", ExitCode.ENVIRONMENT)
         traces |= dict.fromkeys(result.traces)
     if not traces:
-        print_note(f"{target} is verified, and lacks the text{describe_exclusions(selection)}")
+        exclusions = describe_exclusions(selection.text, selection.kept_ids)
+        print_note(f"{target} is verified, and lacks the text{exclusions}")
         return
     # The topic index repeats the topics, as other data.
     named_traces = [trace for trace in traces if trace.place is not Place.OTHER]
