@@ -163,7 +163,7 @@ def test_random_local_times_give_their_instants(timestamps, zone, form):
         ("2024-03-24 2:42 p. m.", PACIFIC, "AM or PM"),
         ("2024-03-24 14:42 +530", {}, "an offset such as"),
         ("2024-03-24 14:42 PDT", {}, "--time-zone"),
-        ("2024-03-24 14:42 CET", PACIFIC, "has PDT and not 'CET'"),
+        ("2024-03-24 14:42 CET", PACIFIC, "has PDT and not 'CET'.*remove 'CET' from the file"),
         ("24/3/2024", {"time_format": "%m/%d/%Y"}, "does not match"),
         ("9999-12-31 23:59", PACIFIC, "range"),
         ("", {}, "is empty.*separately"),
