@@ -104,6 +104,7 @@ def test_cursors_of_a_node_directory_are_kept_only_up_to_its_last_committed_entr
     result = restore(source, "new", KEEP)
     assert accepted_cursors("new") == {LOG_ID: 4}
     assert f"the cursor 5-{log_id('new')[:8]}, even if" in result.stderr
+    assert "not beyond entry 6 changes only its suffix" in result.stderr
 
 
 def test_copy_of_the_segments_alone_counts_as_a_node_directory():
