@@ -14,12 +14,14 @@ from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, S1, ProcessCluster, replog
 from tests.support.previous_release import MixedCluster
 from tests.support.variants import BOTH_MODES
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, scaled
 
 RESTORED = [f"restored {entry_id}" for entry_id in range(1, 7)]
 LOST = ["lost 7", "lost 8"]
 NEW = ["new 7", "new 8", "new 9"]
 BEHIND_ID, END_ID, AHEAD_ID = 3, 6, 8
+REFUSAL_RETRY_S = scaled(1.0)
+"""A client retries a refused position for this long, in case the failed node has the old log."""
 
 
 class Inbox:
@@ -98,8 +100,8 @@ def kept(tmp_path_factory):
             node.options += ("--tokens", tokens)
         cluster.start_all().wait_voting()
 
-        def connect():
-            return Client(cluster.urls, token=token, ca=authority.file, retry_for=DEADLINE_S)
+        def connect(retry_for=DEADLINE_S):
+            return Client(cluster.urls, token=token, ca=authority.file, retry_for=retry_for)
 
         settings = {"REPLOG_TOKEN": token, "SSL_CERT_FILE": str(authority.file)}
         log = restore_with_loss(cluster, connect, directory, "--keep-cursors", settings=settings)
@@ -124,11 +126,20 @@ def test_kept_position_continues_with_the_next_entry(kept, last_id):
 @pytest.mark.parametrize("method", [Client.read, Client.follow])
 def test_position_after_a_lost_entry_is_refused_although_its_id_exists_again(kept, method):
     lost_id = END_ID + 1
-    with kept.connect() as client:
+    with kept.connect(REFUSAL_RETRY_S) as client:
         with pytest.raises(OtherLogError):
             next(method(client, f"{lost_id + 1}-{kept.suffix}"))
         with pytest.raises(OtherLogError):
             next(method(client, after=f"{lost_id:015}-{kept.suffix}"))
+
+
+def test_consumer_starts_at_a_kept_cursor_but_not_after_a_lost_entry(kept):
+    entries = []
+    with kept.connect(REFUSAL_RETRY_S) as client, pytest.raises(OtherLogError):
+        client.consume("new", entries.append, if_new=f"{END_ID + 2}-{kept.suffix}", until_now=True)
+    with kept.connect() as client:
+        client.consume("new", entries.append, if_new=f"{END_ID + 1}-{kept.suffix}", until_now=True)
+    assert messages(entries) == NEW
 
 
 def test_exactly_once_consumer_that_was_behind_needs_only_a_restart(kept):
@@ -138,7 +149,7 @@ def test_exactly_once_consumer_that_was_behind_needs_only_a_restart(kept):
 
 
 def test_exactly_once_consumer_that_has_processed_lost_entries_stops(kept):
-    with kept.connect() as client, pytest.raises(OtherLogError):
+    with kept.connect(REFUSAL_RETRY_S) as client, pytest.raises(OtherLogError):
         kept.ahead.catch_up(client)
     assert kept.ahead.messages == [*RESTORED, *LOST]
 
