@@ -37,7 +37,7 @@ docs/operations/erase.md#earlier-backups-and-archives. Otherwise finish as that 
    replog restore --from {archive} DATA_DIR --new-backup BACKUP --keep-cursors
    Omit --keep-cursors for an event store. Once all nodes are voters, restart the writers and
    consumers, and give mirrors a new stream.
-2. The notary, if there is one, exits with code 7 and lists the ids. Its operator confirms them:
+2. The notary, if there is one, stops signing and logs the ids. Its operator confirms them:
    replog notary DIR --once --accept-erased
 3. Check that the new backup is intact, and starts at the same entry as the old backup:
    replog verify BACKUP DATA_DIR
@@ -45,8 +45,8 @@ docs/operations/erase.md#earlier-backups-and-archives. Otherwise finish as that 
    archive may have the only copy of its entries, so erase that one too. Check each machine:
    replog leftovers PATH... {search_options}
 5. Delete the text from mirrors, exports, proofs and the databases of consumers.
-A node can also start on the archive itself, which you then must not delete. In that case, start a
-new backup, and give stored cursors the suffix -{suffix}."""
+Only if you start a node on the archive itself, in place of the restore: do not delete the archive,
+start a new backup, and give stored cursors the suffix -{suffix}."""
 
 
 def check_locations(source: str, target: str) -> None:
