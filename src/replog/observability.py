@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TextIO
 
-from replog.core.text import printable
+from replog.text import printable
 
 LOG_CREATED_EVENT = "log-created"
 """The event of the record which says that a node has started on an empty data directory."""

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from typing import Final, TextIO, cast
 
-from replog.core.text import CREDENTIALS_PLACEHOLDER, printable, url_credentials
+from replog.text import CREDENTIALS_PLACEHOLDER, printable, url_credentials
 
 _MARKS: Final = {"\x1b": "\ud81b", "\r": "\ud80d"}
 """Stand-ins for our own control characters. Decoding UTF-8 never gives these lone surrogates."""

@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from replog.core.text import describe_ids
 from replog.notary.directory import NotaryDirectory
+from replog.text import describe_ids
 
 _ERASED_FILE: Final = "erased"
 

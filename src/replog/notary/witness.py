@@ -13,11 +13,11 @@ from typing import Final
 
 import httpx2
 
-from replog.core.text import mask_url_credentials
 from replog.notary.checkpoints import Checkpoint, Signature, base64_line
 from replog.notary.errors import TamperingError, TransientNotaryError
 from replog.notary.signing import Verifier
 from replog.notary.store import CheckpointStore
+from replog.text import mask_url_credentials
 
 TIMEOUT_S: Final = 5.0
 RESPONSE_BYTES_MAX: Final = 256 * 1024

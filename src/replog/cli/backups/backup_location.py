@@ -7,7 +7,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from replog.cli.output import ExitCode, fail, print_note, reject_url
-from replog.core.text import mask_url_credentials, printable
+from replog.text import mask_url_credentials, printable
 
 if TYPE_CHECKING:
     from replog.backup.backup import BackupStore

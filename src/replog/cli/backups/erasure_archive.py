@@ -22,9 +22,9 @@ from replog.cli.backups.erasure_review import REMAINING_TEXT_ADVICE, print_trace
 from replog.cli.backups.text_options import describe_exclusions
 from replog.cli.output import ExitCode, OutputFormat, fail, print_note
 from replog.client.results import LOG_ID_PREFIX_DIGITS
-from replog.core.text import describe_ids
 from replog.node.startup.restore_target import RestoreTarget
 from replog.storage.format.lines import SizeLimitError
+from replog.text import describe_ids
 
 _NEXT_STEPS: Final = """\
 The text remains in {source} and in every other copy.

@@ -18,10 +18,10 @@ from replog.cli.backups.backup_restore import require_intact
 from replog.cli.backups.directory_check import verify_directory
 from replog.cli.output import ExitCode, ProgressLine, fail
 from replog.core.errors import DirectoryLockedError
-from replog.core.text import describe_ids
 from replog.core.types import EntryId
 from replog.node.disk.directory import LOCK_NAME
 from replog.storage.files import FileRange
+from replog.text import describe_ids
 
 
 @contextmanager

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import replog
 from replog.cli.consuming.deleted_entries import count_deleted_backlog, offer_restart_at_first_entry
 from replog.cli.consuming.failed_entries import Suggest, is_list_full, is_running
-from replog.core.text import printable
+from replog.text import printable
 
 if TYPE_CHECKING:
     from replog.client.consumer.own_checkpoint import OwnCheckpoint

@@ -11,7 +11,7 @@ import replog
 from replog.cli.nodes.node_client import NodeClient
 from replog.cli.nodes.node_reports import ClusterReport
 from replog.cli.output import CommandError, format_count
-from replog.core.text import printable
+from replog.text import printable
 
 
 class Suggest(Protocol):

@@ -9,9 +9,9 @@ from typing import Final
 
 from replog.cli.nodes.node_client import Endpoints
 from replog.cli.output import ProgressLine, format_count, format_duration, print_note
-from replog.core.text import printable
 from replog.importer.entries import EntryReader, NewEntry
 from replog.importer.fields import decode_fields
+from replog.text import printable
 
 _SHOWN_ENTRIES: Final = 3
 _SHOWN_CHARS_MAX: Final = 1000

@@ -10,8 +10,8 @@ import os
 from collections.abc import Sequence
 
 from replog.cli.output import ExitCode, fail, print_note
-from replog.core.text import printable
 from replog.notary import verify
+from replog.text import printable
 
 _EXPORT_FILES = ("first.tlog-proof", "last.tlog-proof", "entries.jsonl", "entries.csv")
 

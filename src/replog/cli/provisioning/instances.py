@@ -13,7 +13,7 @@ from typing import Annotated, Final
 import typer
 
 from replog.cli.output import ExitCode, fail
-from replog.core.text import printable
+from replog.text import printable
 
 InstanceOption = Annotated[
     str | None,

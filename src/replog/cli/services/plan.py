@@ -25,8 +25,8 @@ from replog.cli.reading.selection import parse_topic_filter
 from replog.cli.services import environment_file, layout
 from replog.cli.services.layout import ClientService, ServiceKind
 from replog.cli.terminal import find_secrets
-from replog.core.text import printable, url_credentials
 from replog.storage.mounts import require_mounted
+from replog.text import printable, url_credentials
 
 HIDDEN_DIRECTORIES: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108
 """The directories that `ProtectHome` and `PrivateTmp` hide."""

@@ -13,8 +13,8 @@ from contextlib import suppress
 from typing import Final
 
 from replog.core.messages import Batches, Damage, Fetch
+from replog.core.recovery_flags import describe_marker
 from replog.core.repair import CORRUPTION_ADVICE, describe_damage
-from replog.core.text import describe_marker
 from replog.core.types import LogId
 from replog.core.write_concern import majority
 from replog.node.disk.directory import DataDirectory
