@@ -9,7 +9,6 @@ subscribers    serves streams and long polls as entries become visible
 slots          shares the limit on streams and long polls between token names
 topic_router   wakes the subscribers whose topic filter matches
 topics         `/topics`
-consumers      `/consumers`
 segments       `/segments`
 origins        `/origins`
 """

@@ -16,7 +16,7 @@ from replog.http.auth import Access
 from replog.http.peers.forwarding import Forwarder
 from replog.http.problems import HttpError
 from replog.http.responses import CompleteResponse
-from replog.http.routes.read.consumers import CommitOffsetRequest
+from replog.http.routes.consumers import CommitOffsetRequest
 from replog.node.monitoring.status import Role
 from tests.http.fake_node import FakeNode
 
