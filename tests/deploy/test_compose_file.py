@@ -63,6 +63,7 @@ def test_webhook_of_the_single_node_waits_until_the_manuals_step_creates_its_con
     page = (ROOT / "docs/operations/compose.md").read_text()
     [step] = re.findall(r"docker compose exec -T crm replog (.*)", page)
     output = tmp_path / "crm.log"
+    output.touch()  # The forked process creates the file only after `launch` has returned.
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         [url] = cluster.start_all().urls
         variables = crm["environment"] | {"REPLOG_URL": url}

@@ -95,12 +95,13 @@ def kept(tmp_path_factory):
     tokens = str(directory / "tokens")
     add_token(tokens, "nodes", "node")
     token = add_token(tokens, "tester", "admin")
+    limited_token = add_token(tokens, "limited", "read:early")
     with ProcessCluster(directory, failover=True, token=token, authority=authority) as cluster:
         for node in cluster.node.values():
             node.options += ("--tokens", tokens)
         cluster.start_all().wait_voting()
 
-        def connect(retry_for=DEADLINE_S):
+        def connect(retry_for=DEADLINE_S, token=token):
             return Client(cluster.urls, token=token, ca=authority.file, retry_for=retry_for)
 
         settings = {"REPLOG_TOKEN": token, "SSL_CERT_FILE": str(authority.file)}
@@ -108,7 +109,15 @@ def kept(tmp_path_factory):
         cluster.wait_voting()
         cluster.kill(cluster.current_master())
         cluster.wait_for_master()
+        log.limited_token = limited_token
         yield log
+
+
+@pytest.mark.parametrize("method", [Client.read, Client.follow])
+def test_token_for_one_topic_continues_from_a_kept_checkpoint(kept, method):
+    with kept.connect(token=kept.limited_token) as client:
+        entries = method(client, after=f"{1:015}-{kept.suffix}", topic="early")
+        assert next(entries).message == RESTORED[1]
 
 
 @pytest.mark.parametrize("last_id", [0, BEHIND_ID, END_ID])

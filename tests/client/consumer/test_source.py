@@ -73,9 +73,12 @@ def test_stream_names_its_log_and_covers_only_the_entries_before_a_heartbeat(mon
 
 
 def test_cursor_or_checkpoint_of_another_log_is_no_place_to_start():
-    resolving = resolve_start(Stepper().calls.retrier, "4-00000000", "if_new")
+    resolving = resolve_start(Stepper(A).calls.retrier, "4-00000000", "if_new")
     step(resolving)
+    step(resolving, page())  # The client then asks whether a restore has kept the cursor.
+    problem = b'{"type":"/problems/other-log","title":"Other log","status":409,"detail":"no"}'
+    refusal = NodeResponse(A, 409, {"content-type": "application/problem+json"}, problem)
     with pytest.raises(OtherLogError):
-        step(resolving, page())
+        step(resolving, refusal)
     with pytest.raises(OtherLogError):
         parse_offset("000000000000004-00000000", LOG)
