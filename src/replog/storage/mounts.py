@@ -49,7 +49,7 @@ def require_mounted(directory: str) -> None:
         if path in expected:
             raise StorageError(
                 f"{given} cannot be used: {FSTAB} lists a disk at {path}, but that disk is not "
-                "mounted. Mount the disk, or remove its line if you no longer use that disk"
+                "mounted. Mount the disk, or remove the disk's line if you no longer use that disk"
             )
 
 

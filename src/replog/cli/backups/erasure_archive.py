@@ -31,9 +31,9 @@ The text remains in {source} and in every other copy.
 If that is an earlier backup or archive, do not restore the result. Keep it as the replacement: see
 docs/operations/erase.md#earlier-backups-and-archives. Otherwise finish as that page describes:
 1. Stop the nodes, and run `replog verify DATA_DIR` on each. If one has entries after {last_id},
-   back those up and erase again, or they are lost. Move the data directories and the old backup
-   aside, or choose a new prefix in the bucket. Restore the archive on one node, and start all
-   nodes:
+   back those up and erase again, or they are lost. Move the data directories aside. Move the old
+   backup aside too, or choose a new prefix in the bucket. Restore the archive on one node, and
+   start all nodes:
    replog restore --from {archive} DATA_DIR --new-backup BACKUP --keep-cursors
    Omit --keep-cursors for an event store. Once all nodes are voters, restart the writers and
    consumers, and give mirrors a new stream.
@@ -45,7 +45,7 @@ docs/operations/erase.md#earlier-backups-and-archives. Otherwise finish as that 
    archive may have the only copy of its entries, so erase that one too. Check each machine:
    replog leftovers PATH... {search_options}
 5. Delete the text from mirrors, exports, proofs and the databases of consumers.
-Only if you start a node on the archive itself, in place of the restore: do not delete the archive,
+Only if you start a node on the archive itself, in place of the restore: keep the archive,
 start a new backup, and give stored cursors the suffix -{suffix}."""
 
 
