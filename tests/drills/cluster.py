@@ -47,9 +47,10 @@ class DeployedCluster:
         """The machines whose node is running."""
         return [machine for machine in self.machines if machine.has_node]
 
-    def client(self) -> replog.Client:
+    def client(self, *machines: Machine) -> replog.Client:
+        """Return the administrator's client for these nodes (default: all that are running)."""
         admin = read_environment(self.workstation.home / "admin.env")
-        urls = [machine.url for machine in self.nodes]
+        urls = [machine.url for machine in machines or self.nodes]
         return replog.Client(urls, token=admin["REPLOG_TOKEN"], ca=admin["REPLOG_CA"])
 
     def _tls(self) -> ssl.SSLContext:

@@ -222,11 +222,15 @@ class System(DeployedCluster):
 
         for program in only or self.programs:
             wait_until(partial(has_passed, program), f"{program.name} works")
-        wait_until(self._observe_log, "the log is read without a trim in between")
+        self.observe_log()
         return marker
 
-    def _observe_log(self) -> bool:
-        """Add the log's entries to the ledger. Return False if retention overtakes the read."""
+    def observe_log(self) -> None:
+        """Add the log's entries to the ledger."""
+        wait_until(self._try_to_observe_log, "the log is read without a trim in between")
+
+    def _try_to_observe_log(self) -> bool:
+        """Return False if retention overtakes the read."""
         with self.client() as client:
             try:
                 for entry in client.read(level="master", timeout=DEADLINE_S):
