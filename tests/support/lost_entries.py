@@ -142,6 +142,9 @@ def lose_and_resume(
             lost = append(client, "lost", lost_count, w=1)
             assert ahead.catch_up(client) is None
             assert ahead.messages == kept + lost
+
+    # Programs restart after a loss. The old client's reads would wait for the last id that it saw.
+    with Client(cluster.urls, retry_for=120) as client:
         master = cluster.wait_for_master()
         new = append(client, "new", new_count, w=1)
         if is_restarted:
