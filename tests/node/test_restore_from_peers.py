@@ -1,4 +1,4 @@
-"""A restore from two secondaries, of which one is behind the other."""
+"""A restore from secondaries whose logs end at different points."""
 
 import asyncio
 import shutil
@@ -10,7 +10,8 @@ from replog.core.consumers import CommitOffset, ConsumerState
 from replog.core.messages import CommitUpdate
 from replog.core.types import GENESIS, EntryId, Epoch
 from replog.node.disk.directory import open_directory
-from replog.node.startup.restore_from_peers import RestoreError, restore
+from replog.node.startup import restore_from_peers
+from replog.node.startup.restore_from_peers import RestoreError, restore, survey_donors
 from tests.support.fake_master import FakeMaster, batch
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S
@@ -49,23 +50,26 @@ async def set_offset(master, offset):
             await asyncio.sleep(0.01)
 
 
+async def wait_until_caught_up(nodes, *names):
+    master = nodes.running["master"].node
+    secondaries = [nodes.running[name].node for name in names]
+    await until(lambda: all(node.head == master.head for node in secondaries), "the logs are equal")
+
+
 async def lose_master(nodes):
     """Delete the master's directory once "ahead" has its whole log, and return that log's end."""
+    await wait_until_caught_up(nodes, "ahead")
     master = nodes.running["master"]
-    ahead = nodes.running["ahead"]
-    await until(lambda: ahead.node.head == master.node.head, "the secondary has caught up")
     await nodes.stop("master")
     shutil.rmtree(master.directory)
-    return ahead.node.head
+    return nodes.running["ahead"].node.head
 
 
 async def assert_cluster_resumes(nodes, *, next_id):
     master = await nodes.master(*SECONDARIES)
     stored = await master.stored("resumed", w="all")
     assert stored.first_id == next_id
-    for name in SECONDARIES:
-        node = nodes.running[name].node
-        await until(lambda node=node: node.head == master.node.head, f"{name} has the same log")
+    await wait_until_caught_up(nodes, *SECONDARIES)
 
 
 @from_each_secondary
@@ -96,6 +100,61 @@ async def test_restore_accepts_a_secondary_that_missed_offsets_and_entries(nodes
     await assert_cluster_resumes(nodes, next_id=4)
 
 
+def after_survey(monkeypatch, action):
+    """Run `action` after a restore has selected its donors, and before it copies the log."""
+
+    async def survey_and_act(*arguments, **options):
+        survey = await survey_donors(*arguments, **options)
+        await action()
+        return survey
+
+    monkeypatch.setattr(restore_from_peers, "survey_donors", survey_and_act)
+
+
+async def test_restore_fails_if_it_loses_the_only_secondary_with_an_offset(nodes, monkeypatch):
+    master = await start_cluster(nodes, entries=2)
+    await nodes.stop("behind")
+    await set_offset(master, EntryId(2))
+    end = await lose_master(nodes)
+    await nodes.secondary("behind")
+
+    with monkeypatch.context() as patch:
+        after_survey(patch, partial(nodes.stop, "ahead"))
+        with pytest.raises(RestoreError, match="start more nodes, and repeat the restore"):
+            await restore(nodes.url("behind"), str(master.directory))
+    await nodes.secondary("ahead")
+    assert await restore(nodes.url("behind"), str(master.directory)) == end
+
+
+async def test_restore_continues_from_an_equal_secondary_if_it_loses_the_first(nodes, monkeypatch):
+    master = await start_cluster(nodes, entries=2)
+    await set_offset(master, EntryId(2))
+    await wait_until_caught_up(nodes, "behind")
+    end = await lose_master(nodes)
+
+    after_survey(monkeypatch, partial(nodes.stop, "ahead"))
+    assert await restore(nodes.url("ahead"), str(master.directory)) == end
+
+
+async def test_restore_ends_at_the_first_response_that_passes_its_target(
+    nodes, tmp_path, monkeypatch
+):
+    """A master that keeps storing offsets must not keep the restore running."""
+    master = await start_cluster(nodes, entries=2)
+    fetch_batches = restore_from_peers._fetch_batches
+    offsets = [EntryId(2), EntryId(1)]
+
+    async def fetch_after_new_offset(*arguments):
+        await set_offset(master, offsets.pop())
+        await wait_until_caught_up(nodes, *SECONDARIES)
+        return await fetch_batches(*arguments)
+
+    monkeypatch.setattr(restore_from_peers, "_fetch_batches", fetch_after_new_offset)
+    head = await restore(nodes.url("ahead"), str(tmp_path / "restored"), force=True)
+    assert head == master.node.head
+    assert offsets == [2]
+
+
 @pytest.mark.parametrize("has_lost_its_disk", [False, True])
 async def test_restore_accepts_a_secondary_whose_entries_the_other_has_trimmed(
     nodes, monkeypatch, has_lost_its_disk
@@ -119,10 +178,31 @@ async def test_restore_accepts_a_secondary_whose_entries_the_other_has_trimmed(
     await assert_cluster_resumes(nodes, next_id=31)
 
 
-async def commit_batches(nodes, name, *batches):
+@pytest.mark.parametrize(("source", "later_entries"), [("ahead", 0), ("ahead", 1), ("behind", 1)])
+async def test_restore_accepts_a_secondary_that_ends_where_the_trimmed_log_starts(
+    nodes, monkeypatch, source, later_entries
+):
+    monkeypatch.setitem(open_directory.__kwdefaults__, "segment_bytes_max", 2000)
+    master = await start_cluster(nodes, entries=1)
+    await master.stored("fills the segment " * 200, w="all")
+    await until(partial(has_committed, nodes.running["behind"], 2), "the entry is committed")
+    await nodes.stop("behind")
+    await set_offset(master, EntryId(2))
+    for _ in range(later_entries):
+        await master.stored("later", w=2)
+    assert master.node.trim(EntryId(3)) == 3
+    await until(lambda: nodes.running["ahead"].node.first_id == 3, "the log is trimmed")
+    end = await lose_master(nodes)
+    await nodes.secondary("behind")
+
+    assert await restore(nodes.url(source), str(master.directory)) == end
+    await assert_cluster_resumes(nodes, next_id=3 + later_entries)
+
+
+async def commit_batches(nodes, name, *batches, secondaries=SECONDARIES):
     """Give a new secondary these batches, and tell the secondary that they are committed."""
     secondary = await nodes.secondary(name)
-    members = ("http://127.0.0.1:1", *map(nodes.url, SECONDARIES))
+    members = ("http://127.0.0.1:1", *map(nodes.url, secondaries))
     last_id = batches[-1].head.last_id
     async with await FakeMaster.connect(nodes.url(name)) as master:
         await master.welcome(epoch=LINK_EPOCH, members=members)
@@ -164,3 +244,20 @@ async def test_restore_refuses_a_committed_entry_that_the_newer_log_does_not_hav
 
     with pytest.raises(RestoreError, match="different entries under the same id"):
         await restore(nodes.url(source), str(tmp_path / "restored"))
+
+
+async def test_restore_refuses_secondaries_that_differ_after_the_end_of_the_named_one(
+    nodes, tmp_path
+):
+    commit = partial(commit_batches, nodes, secondaries=("behind", "newer", "older"))
+    shared = batch_on_link(GENESIS, "shared")
+    older = batch_on_link(shared.head, "committed")
+    await commit("behind", shared)
+    await commit("newer", shared, batch_on_link(shared.head, "other", epoch=2))
+    await commit("older", shared, older)
+    target = str(tmp_path / "restored")
+
+    conflict = f"{nodes.url('newer')} and {nodes.url('older')} have committed different entries"
+    with pytest.raises(RestoreError, match=conflict):
+        await restore(nodes.url("behind"), target)
+    assert await restore(nodes.url("older"), target, force=True) == older.head
