@@ -120,7 +120,7 @@ async def test_restore_fails_if_it_loses_the_only_secondary_with_an_offset(nodes
 
     with monkeypatch.context() as patch:
         after_survey(patch, partial(nodes.stop, "ahead"))
-        with pytest.raises(RestoreError, match="start more nodes, and repeat the restore"):
+        with pytest.raises(RestoreError, match=r"offsets, was not copied .* repeat"):
             await restore(nodes.url("behind"), str(master.directory))
     await nodes.secondary("ahead")
     assert await restore(nodes.url("behind"), str(master.directory)) == end
