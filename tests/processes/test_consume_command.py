@@ -72,3 +72,22 @@ def test_command_inherits_the_environment_except_for_the_socket_of_systemd(url, 
     environment = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "SHOP_DATABASE": "shop.db"}
     assert run_job(url, "service", code=code, env=environment).exit_code == 0
     assert environment.keys() & seen.read_text().split() == {"SHOP_DATABASE"}
+
+
+@pytest.mark.parametrize(
+    ("script", "has_output"),
+    [
+        ('while read -r line; do echo "$line"; done', False),
+        ('echo "$(cat)"', True),
+        ("cat; echo", True),
+    ],
+    ids=["while read", "command substitution", "exact bytes"],
+)
+def test_shell_handler_gets_the_message_without_a_final_newline(url, tmp_path, script, has_output):
+    seen = tmp_path / "seen"
+    command = ["--", "sh", "-c", f'{{ {script}; }} >>"$1"', "sh", seen]
+    assert invoke("consume", tmp_path.name, "--until-now", "--url", url, *command).exit_code == 0
+    with Client(url) as client:
+        lines = [f"{entry.message}\n" for entry in client.read(FIRST_KEPT_ID)]
+    assert len(lines) == LAST_ID - FIRST_KEPT_ID + 1
+    assert seen.read_text() == ("".join(lines) if has_output else "")
