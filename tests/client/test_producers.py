@@ -3,6 +3,7 @@
 import asyncio
 import threading
 import time
+from contextlib import aclosing
 from unittest.mock import Mock
 
 import httpx2
@@ -260,6 +261,20 @@ def test_async_producer_refuses_all_calls_after_a_batch_fails(cluster):
                 await producer.append("x")
             with pytest.raises(KeyReusedError):
                 await producer.close()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("closed", ["client", "producer"])
+def test_aclose_sends_the_accepted_appends_and_refuses_later_ones(cluster, closed):
+    async def scenario():
+        async with on_asyncio(cluster) as client:
+            producer = AsyncProducer(client, linger=60)
+            async with aclosing(client if closed == "client" else producer) as appender:
+                await producer.append("accepted")
+            assert cluster.messages == ["accepted"]
+            with pytest.raises(ClosedError):
+                await appender.append("late")
 
     asyncio.run(scenario())
 
