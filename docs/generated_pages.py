@@ -37,7 +37,7 @@ def text_section(heading: str, text: str) -> str:
     return f"{heading}\n\n```text\n{text.rstrip()}\n```"
 
 
-def _table(header: list[str], rows: list[list[str]]) -> str:
+def markdown_table(header: list[str], rows: list[list[str]]) -> str:
     separator = ["---"] * len(header)
     lines = [f"| {' | '.join(cells)} |" for cells in [header, separator, *rows]]
     return "\n".join(lines)
@@ -74,7 +74,7 @@ def _metrics() -> Iterator[str]:
 
 def _metric_table(descriptions: dict[str, str]) -> str:
     rows = [[f"`{name}`", descriptions[name]] for name in sorted(descriptions)]
-    return _table(["Metric", "Meaning"], rows)
+    return markdown_table(["Metric", "Meaning"], rows)
 
 
 def _scrape_node() -> dict[str, str]:
@@ -114,7 +114,7 @@ def _exceptions() -> Iterator[str]:
             bases = ", ".join(f"`{base.__name__}`" for base in value.__bases__)
             summary = value.__doc__.splitlines()[0]
             rows.append([f"`{name}`", bases, summary])
-    yield _table(["Class", "Derives from", "Meaning"], rows)
+    yield markdown_table(["Class", "Derives from", "Meaning"], rows)
 
 
 PAGES = {"commands.md": _commands, "metrics.md": _metrics, "exceptions.md": _exceptions}

@@ -1,4 +1,4 @@
-"""The alerts fire when they should, and each has documented instructions."""
+"""The alerts fire when they should, and each carries its remedy."""
 
 import json
 import re
@@ -32,6 +32,14 @@ def promtool(*arguments):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+def expect_descriptions(case, rules):
+    """The cases list only the summaries. Prometheus must deliver each description unchanged."""
+    descriptions = {rule["alert"]: rule["annotations"]["description"] for rule in rules}
+    for check in case["alert_rule_test"]:
+        for alert in check.get("exp_alerts", ()):
+            alert["exp_annotations"]["description"] = descriptions[check["alertname"]]
+
+
 @needs("promtool")
 def test_alert_rules_pass_their_promtool_tests(suite, tmp_path):
     """Each case gets only the rules that it checks. Evaluating the others would take seconds."""
@@ -41,6 +49,7 @@ def test_alert_rules_pass_their_promtool_tests(suite, tmp_path):
     for number, case in enumerate(suite["tests"]):
         checked = {check["alertname"] for check in case["alert_rule_test"]}
         rules = [rule for rule in group["rules"] if rule["alert"] in checked]
+        expect_descriptions(case, rules)
         rule_file, case_file = (tmp_path / f"{name}-{number}.yaml" for name in ("rules", "case"))
         rule_file.write_text(json.dumps({"groups": [group | {"rules": rules}]}))
         case_file.write_text(json.dumps(suite | {"rule_files": [rule_file.name], "tests": [case]}))
