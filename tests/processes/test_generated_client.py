@@ -1,4 +1,4 @@
-"""The Go client that the command in docs/guides/generated-clients.md generates works."""
+"""The Go client that the command in docs/guides/other-languages.md generates works."""
 
 import json
 import re
@@ -61,7 +61,7 @@ def run(command, directory, **variables):
     not (HAS_VALIDATOR or REQUIRE_TOOLS), reason="needs golang-gopkg-validator.v2-dev"
 )
 def test_generated_go_client_appends_reads_and_reports_errors(tmp_path):
-    guide = (ROOT / "docs/guides/generated-clients.md").read_text()
+    guide = (ROOT / "docs/guides/other-languages.md").read_text()
     name, *arguments = shlex.split(
         re.search(r"pipx run (openapi-generator-cli .* -g go .*)", guide)[1]
     )

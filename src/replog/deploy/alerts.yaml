@@ -168,7 +168,7 @@ groups:
           description: >-
             A token expires within 14 days. Find its id in `replog tokens`, and rotate the token
             with a new `--expires`, or silence the alert if the access should end. The steps are in
-            docs/operations/revoke-tokens.md#rotate-a-clients-token.
+            docs/operations/security.md#rotate-a-clients-token.
 
       - alert: ReplogIngestLoss
         expr: >-
