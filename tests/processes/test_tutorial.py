@@ -74,12 +74,12 @@ def test_tutorial_cells_print_the_documented_output(tmp_path: Path) -> None:
 
 @needs("curl", "make")
 def test_the_readme_examples_print_what_is_shown(tmp_path: Path) -> None:
-    append, read = cells(README)
+    append, read, program = cells(README)
     with (
         up(tmp_path, *options_of_make("make up")) as running,
         closing(Notebook(running.urls, tmp_path, running.output)) as terminal,
     ):
-        assert_prints_documented_output(terminal, [append, read])
+        assert_prints_documented_output(terminal, [append, read, program])
 
 
 @needs("curl")
