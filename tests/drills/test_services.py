@@ -22,7 +22,7 @@ def add_mailer(machine):
     program = machine.path("/opt/shop/send-mail")
     program.write_text("#!/bin/sh\n" + machine.translate("awk 1 >>/var/lib/shop/sent\n"))
     program.chmod(0o755)
-    script = steps("guides/consumers-in-production.md", "Run a consumer as a service")[1]
+    script = steps("guides/consumers.md", "Run a consumer as a service")[1]
     machine.run(script.replace("--user shop", "--user nobody"))
     return machine.path("/var/lib/shop/sent")
 

@@ -28,12 +28,10 @@ from tests.support.notebook import (
 )
 from tests.support.tools import needs
 from tests.support.up import end, options_of_make, port_for_up, up
-from tests.support.variants import slow_except
 from tests.support.waiting import wait_until
 
 README = (ROOT / "README.md").read_text()
 TUTORIAL = (ROOT / "docs/tutorial.md").read_text()
-TOPICS = (ROOT / "docs/guides/topics.md").read_text()
 EVENTS = (ROOT / "docs/guides/events.md").read_text()
 CONSUMERS = (ROOT / "docs/guides/consumers.md").read_text()
 EXACTLY_ONCE = (ROOT / "docs/guides/exactly-once.md").read_text()
@@ -83,12 +81,11 @@ def test_the_readme_examples_print_what_is_shown(tmp_path: Path) -> None:
 
 
 @needs("curl")
-@pytest.mark.parametrize("guide", slow_except([TOPICS, EVENTS], TOPICS), ids=["topics", "events"])
-def test_guide_cells_print_the_documented_output(tmp_path: Path, guide: str) -> None:
+def test_guide_on_topics_and_events_prints_the_documented_output(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all().wait_voting()
         with closing(Notebook(cluster.urls, tmp_path, cluster.explain)) as terminal:
-            assert_prints_documented_output(terminal, cells(guide))
+            assert_prints_documented_output(terminal, cells(EVENTS))
 
 
 @pytest.mark.slow
@@ -124,7 +121,7 @@ def test_consumer_guides_print_what_they_show(tmp_path: Path, monkeypatch) -> No
 
 
 def test_every_code_fence_is_a_cell_and_python_cells_come_last() -> None:
-    for text in (TUTORIAL, TOPICS, EVENTS, CONSUMERS, EXACTLY_ONCE):
+    for text in (TUTORIAL, EVENTS, CONSUMERS, EXACTLY_ONCE):
         blocks = sum(2 if cell.output else 1 for cell in cells(text))
         assert blocks
         assert text.count("```") == 2 * blocks
