@@ -9,6 +9,7 @@ from pathlib import Path
 
 from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, replog, wait_live
+from tests.support.waiting import wait_until
 
 
 def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) -> None:
@@ -17,6 +18,7 @@ def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) 
         messages = ["one", "two", "three"]
         for message in messages:
             scenarios.append(cluster, message, w="all")
+        wait_until(lambda: scenarios.messages(cluster, S1) == messages, "the entries are committed")
         cluster.kill(MASTER)
         cluster.empty(MASTER)
         cluster.stop(S2)
@@ -30,6 +32,10 @@ def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) 
         done = replog(*command)
         assert (done.returncode, done.stdout) == (0, "3\n"), done.stderr
         assert f"created a copy of the log in {cluster.master.data}\n" in done.stderr
+        assert f"copying the log of {cluster.url(S1)}\n" in done.stderr
+        assert "warning" not in done.stderr
+        copied = replog("get", "--backup", cluster.master.data, "-o", "raw")
+        assert (copied.returncode, copied.stdout.split()) == (0, messages), copied.stderr
         cluster.start(MASTER)
         wait_live(cluster, MASTER)
         assert scenarios.append(cluster, "after the restore", w="all") == 4
