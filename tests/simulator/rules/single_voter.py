@@ -41,6 +41,7 @@ class SingleVoterRules:
         self._highest_reported_id = 0
         self._peer_epochs: dict[str, tuple[int, NodeId]] = {}
         self._peer_commit_ids: dict[str, int] = {}
+        self._peer_log_epochs: dict[str, int] = {}
         self._has_opened_epoch = self._is_outranked = False
         self._suspects_loss_since: int | None = None
         if process.needs_recovery or process.has_lost_tail or self._takes_over:
@@ -76,6 +77,7 @@ class SingleVoterRules:
                     self._observe_commit_id(url, message)
             case LogReport() | Acknowledgement():
                 self._reported_urls.add(url)
+                self._peer_log_epochs[url] = message.head.epoch
                 self._highest_reported_id = max(self._highest_reported_id, message.head.last_id)
             case Refusal(kind) if kind in INCOMPARABLE:
                 self._diverged_urls.add(url)
@@ -92,7 +94,10 @@ class SingleVoterRules:
 
     def _observe_commit_id(self, url: str, hello: Hello) -> None:
         process, loss = self._process, self._accepted_loss
-        if not (self._accepts_loss or (loss and hello.epoch < loss.epoch)):
+        commit_epoch = hello.epoch
+        if url in self._diverged_urls:  # It has stored the leader's epoch, but none of its entries.
+            commit_epoch = self._peer_log_epochs.get(url, commit_epoch)
+        if not (self._accepts_loss or (loss and commit_epoch < loss.epoch)):
             self._peer_commit_ids[url] = hello.committed_id
             if hello.committed_id > process.head.last_id and not process.damage:
                 self._suspect_loss(since=process.now)
