@@ -38,6 +38,10 @@ def test_application_records_each_request_across_a_failover_and_its_own_crash(tm
                 assert call("GET", f"{url}/invoices/1").json() == {"invoice": 1}
                 cluster.current_master().process.kill()
                 assert call("GET", f"{url}/invoices/2").json() == {"invoice": 2}
+                history = call("GET", f"{url}/history").json()
+                assert [set(entry) for entry in history] == 2 * [
+                    {"id", "message", "topic", "time", "by"}
+                ]
             finally:
                 app.kill()
         with cluster.client() as client:
