@@ -239,6 +239,25 @@ def test_model_that_passes_for_a_dataclass_is_stored_as_json(model):
         message_to_text(model)
 
 
+def test_append_many_refuses_a_table_but_takes_its_column(harness):
+    class Series(list):
+        ndim = 1
+
+    class DataFrame:
+        ndim = 2
+
+        def __iter__(self):
+            return iter(["user", "amount"])
+
+    with harness.client() as client:
+        with pytest.raises(TypeError, match=r'to_dict\("records"\)'):
+            client.append_many(DataFrame())
+        with pytest.raises(TypeError, match=r"topics .* got a table"):
+            client.append_many(["a", "b"], topics=DataFrame())
+        client.append_many(Series(["ann", "bob"]))
+    assert harness.cluster.messages == ["ann", "bob"]
+
+
 def test_dataclass_is_stored_by_its_fields_although_it_has_a_method_of_pydantic(harness):
     @dataclass
     class Order:

@@ -1,0 +1,258 @@
+"""A message has no field that Pydantic hides, and loses no field of a database row."""
+
+import dataclasses
+import json
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Annotated, Any
+
+import msgspec
+import pydantic
+import pytest
+import sqlalchemy
+from pydantic import Field, PlainSerializer, SecretStr, TypeAdapter, WrapSerializer
+from pydantic.dataclasses import dataclass
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from typing_extensions import TypeAliasType, TypedDict
+
+from replog.client.arguments.values import message_to_text
+
+CARD = "4111"
+Masked = Annotated[str, PlainSerializer(lambda _: "***")]
+Excluded = Annotated[str, Field(exclude=True)]
+
+
+class Envelope(msgspec.Struct):
+    body: object
+
+
+# --- Pydantic dataclasses -----------------------------------------------------------------------
+
+
+class Card(TypedDict):
+    type: str
+    default: Masked
+
+
+@dataclasses.dataclass
+class Wallet:
+    card: Masked
+
+
+@dataclass
+class Signup:
+    user: str
+    card: str = Field(exclude=True)
+
+
+@dataclass(slots=True)
+class FieldSerializer:
+    card: str
+
+    @pydantic.field_serializer("card", when_used="json")
+    def mask(self, card):
+        return "*" * len(card)
+
+
+@dataclass
+class ModelSerializer:
+    card: str
+
+    @pydantic.model_validator(mode="after")
+    def accept(self):
+        return self
+
+    @pydantic.model_serializer
+    def mask(self):
+        return {"has_card": True}
+
+
+@dataclass
+class Recursive:
+    card: Masked
+    previous: "Recursive | None" = None
+
+
+def with_field(annotation, value):
+    kind = type("Event", (), {"__annotations__": {"user": str, "card": annotation}})
+    return dataclass(kind)("ann", value)
+
+
+HIDING = {
+    "exclude": Signup("ann", CARD),
+    "annotated exclude": with_field(Excluded, CARD),
+    "exclude_if": with_field(Annotated[str, Field(exclude_if=bool)], CARD),
+    "field serializer": FieldSerializer(CARD),
+    "model serializer": ModelSerializer(CARD),
+    "plain serializer": with_field(Masked, CARD),
+    "wrap serializer": with_field(Annotated[str, WrapSerializer(lambda _, __: "***")], CARD),
+    "secret": with_field(SecretStr, CARD),
+    "union": with_field(list[Masked] | None, [CARD]),
+    "type alias": with_field(TypeAliasType("Alias", Masked), CARD),
+    "typed dict": with_field(Card, {"type": "visa", "default": CARD}),
+    "plain dataclass": with_field(tuple[Wallet, Wallet], (Wallet(CARD), Wallet(CARD))),
+    "pydantic dataclass": with_field(Signup, Signup("bob", CARD)),
+    "untyped": with_field(Any, Signup("bob", CARD)),
+    "recursive": Recursive(CARD, Recursive(CARD)),
+}
+
+
+@pytest.mark.parametrize("name", HIDING)
+def test_pydantic_dataclass_hides_what_pydantic_hides(name):
+    event = HIDING[name]
+    expected = TypeAdapter(type(event)).dump_python(event, mode="json")
+    assert CARD not in str(expected)
+    assert json.loads(message_to_text(event)) == expected
+    assert json.loads(message_to_text({"events": [event]})) == {"events": [expected]}
+
+
+def test_plain_subclass_inherits_an_exclusion_and_keeps_its_own_fields():
+    @dataclasses.dataclass
+    class Invited(Signup):
+        by: str = "bob"
+
+    assert message_to_text(Invited("ann", CARD)) == '{"user":"ann","by":"bob"}'
+
+
+@pytest.mark.parametrize("has_exclusion", [False, True])
+def test_fields_without_a_declaration_are_stored_as_in_a_plain_dataclass(has_exclusion):
+    @dataclasses.dataclass
+    class Animal:
+        name: str
+
+    @dataclasses.dataclass
+    class Dog(Animal):
+        breed: str
+
+    @dataclass(config={"arbitrary_types_allowed": True})
+    class Order:
+        times: Sequence[datetime]
+        amount: Decimal
+        envelope: Envelope
+        pet: Animal
+        count: int = Field(default=1, serialization_alias="n")
+        card: str = Field(default=CARD, exclude=has_exclusion)
+
+        @pydantic.computed_field
+        def double(self) -> int:
+            return 2 * self.count
+
+    times = [datetime(2026, 1, 2, tzinfo=UTC)]
+    order = Order(times, Decimal("1.50"), Envelope(1), Dog("rex", "pug"))
+    card = "" if has_exclusion else f',"card":"{CARD}"'
+    assert message_to_text(order) == (
+        '{"times":["2026-01-02T00:00:00+00:00"],"amount":"1.50","envelope":{"body":1},'
+        f'"pet":{{"name":"rex","breed":"pug"}},"count":1{card}}}'
+    )
+
+
+def test_struct_is_refused_only_if_msgspec_would_reveal_a_hidden_field():
+    class Model(pydantic.BaseModel):
+        signup: Signup
+
+    signup = Signup("ann", CARD)
+    with pytest.raises(TypeError, match="put the Signup in a dict"):
+        message_to_text(Envelope({"signups": [signup]}))
+    assert message_to_text(Envelope(Model(signup=signup))) == '{"body":{"signup":{"user":"ann"}}}'
+    assert message_to_text(Envelope(with_field(int, 1))) == '{"body":{"user":"ann","card":1}}'
+
+
+# --- database rows ------------------------------------------------------------------------------
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Refund(Base):
+    """Like a row of SQLModel, this dumps the columns that are loaded, and runs no query."""
+
+    __tablename__ = "refunds"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    cents: Mapped[int]
+    model_fields_set = frozenset()
+
+    def model_dump(self, *, mode):
+        return {name: vars(self)[name] for name in ("id", "cents") if name in vars(self)}
+
+
+class Invoice(Base):
+    """No Pydantic model: its own method reads the attributes, which reloads them."""
+
+    __tablename__ = "invoices"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+    def model_dump(self, *, mode):
+        return {"id": self.id}
+
+
+class Audited(pydantic.BaseModel):
+    rows: list[Any] = []
+    source: Any = Field(default=None, exclude=True)
+
+
+@pytest.fixture
+def session():
+    engine = sqlalchemy.create_engine("sqlite://")
+    Base.metadata.create_all(engine)
+    with Session(engine) as session:
+        yield session
+    engine.dispose()
+
+
+def commit_refund(session):
+    refund = Refund(cents=500)
+    session.add(refund)
+    session.commit()
+    return refund
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [lambda row: row, lambda row: {"row": row}, lambda row: Audited(rows=[row]), Envelope],
+    ids=["alone", "dict", "model", "struct"],
+)
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_committed_row_is_refused_without_a_query(session, wrap, is_changed):
+    refund = commit_refund(session)
+    if is_changed:
+        refund.cents = 700
+    queries = []
+    sqlalchemy.event.listen(session.bind, "before_cursor_execute", lambda *_: queries.append(1))
+    with pytest.raises(ValueError, match=r"session\.refresh"):
+        message_to_text(wrap(refund))
+    assert queries == []
+
+
+def test_both_remedies_for_a_committed_row_store_its_fields(session):
+    refund = commit_refund(session)
+    session.refresh(refund)
+    assert message_to_text(refund) == '{"id":1,"cents":500}'
+    with Session(session.bind, expire_on_commit=False) as other:
+        detached = commit_refund(other)
+    assert message_to_text(detached) == '{"id":2,"cents":500}'
+
+
+def test_committed_row_that_reloads_itself_is_stored(session):
+    invoice = Invoice()
+    session.add(invoice)
+    session.commit()
+    assert message_to_text(invoice) == '{"id":1}'
+
+
+def test_row_that_was_never_saved_is_stored():
+    assert message_to_text(Refund(cents=500)) == '{"cents":500}'
+
+
+def test_committed_row_in_an_excluded_field_is_no_obstacle(session):
+    assert message_to_text(Audited(source=commit_refund(session))) == '{"rows":[]}'
+
+
+def test_model_with_a_cycle_that_its_serializer_breaks_is_stored():
+    class Part(pydantic.BaseModel):
+        parents: Annotated[list[Any], PlainSerializer(lambda _: 1)]
+
+    part = Part(parents=[])
+    part.parents.append(part)
+    assert message_to_text(part) == '{"parents":1}'
