@@ -1,6 +1,7 @@
 """An erasure keeps the proofs of other entries valid, and is visible to the notary and auditors."""
 
 import json
+import re
 import runpy
 import shutil
 import time
@@ -161,6 +162,26 @@ def test_filtered_export_discloses_no_entry_next_to_the_period(log, tmp_path, op
     result = export(log, tmp_path / "export", *period, option)
 
     assert result.stderr.endswith("has 1 entry, with ids from 7 to 7\n"), result.output
+    assert "outside the period" not in (tmp_path / "export/README.txt").read_text()
+
+
+@pytest.mark.parametrize(
+    ("bounds", "outside"),
+    [
+        ({}, []),
+        ({"--since": 8}, ["7"]),
+        ({"--until": 2}, ["2"]),
+        ({"--since": 5, "--until": 6}, ["2", "7"]),
+        ({"--since": 3, "--until": 5}, ["2", "5"]),
+    ],
+)
+def test_readme_names_exactly_the_entries_outside_the_period(log, tmp_path, bounds, outside):
+    period = [f"{option}={log.times[entry_id]}" for option, entry_id in bounds.items()]
+
+    export(log, tmp_path / "export", *period)
+
+    readme = (tmp_path / "export/README.txt").read_text()
+    assert re.findall(r"Entry (\d+) is outside the period", readme) == outside
 
 
 def test_export_by_condition_names_the_erased_entries_that_may_have_matched(log, tmp_path):

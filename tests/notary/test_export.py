@@ -33,7 +33,9 @@ def export(notary, log, is_match=lambda _: True):
     leaves = [Leaf(*item) for item in log.leaves.items()]
     prover = open_notary(str(notary.path))
     path = str(notary.path.with_name("export"))
-    return write_export(prover, leaves, path, is_match=is_match, request="", omissions=[])
+    return write_export(
+        prover, leaves, path, is_match=is_match, request="", omissions=[], period=range(1, 5)
+    )
 
 
 def test_changed_entry_fails_the_export_although_it_no_longer_matches(notary, tmp_path):
