@@ -57,9 +57,32 @@ def test_inexact_output_is_refused_with_advice_for_its_client(read, advice, outp
             read(output, name)
 
 
-def test_column_name_above_json_gets_advice(read):
-    with pytest.raises(InputError, match="mysql -N"):
-        read('event\n{"id": 1}\n', "rows.json")
+@pytest.mark.parametrize("row", ['{"id": 1}', '{"id": 1, "who": "ann"}'])
+def test_column_name_above_json_gets_advice(read, row):
+    for name in ("rows", "rows.json"):
+        with pytest.raises(InputError, match="mysql -N"):
+            read(f"event\n{row}\n", name)
+
+
+def test_prose_without_a_header_gets_advice_if_a_client_would_use_its_delimiter(read):
+    with pytest.raises(InputError, match=r"--format lines.*sqlite3 -csv"):
+        read("1|It failed.\n2|It worked.\n")
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "cause"),
+    [
+        ("iris.csv", "5.1,3.5,setosa\n4.9,3.0,setosa\n", "may not be a header"),
+        ("rows.json", 'var rows = [\n{"id": 1}]\n', "malformed"),
+        ("bank.csv", "day;amount\n1;2\n3\n4;5\n", "cut off"),
+        ("app.log", "The server has started.\nThe server has stopped.\n", "neither JSON"),
+        ("app.log", "INFO: started, at last\nINFO: stopped, at last\n", "neither JSON"),
+    ],
+)
+def test_file_that_looks_like_no_client_gets_no_advice_on_clients(read, name, content, cause):
+    with pytest.raises(InputError, match=cause) as refusal:
+        read(content, name)
+    assert "sql" not in str(refusal.value).rpartition(name)[2].lower()
 
 
 def test_dashes_in_a_title_or_for_missing_values_are_no_underline(read):

@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 import shlex
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
@@ -189,6 +190,28 @@ def test_unreadable_time_is_refused_with_its_line(timestamps, value, options, ca
 def test_record_that_cannot_get_a_timestamp_is_refused(read, content, options, cause):
     with pytest.raises(InputError, match=cause):
         read(content, time="at", **options)
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        ("22.02.18", ["2018-02-22T00:00:00Z", "2022-02-18T00:00:00Z"]),
+        ("2/22/18 2:30 PM", ["2018-02-22T14:30:00Z"]),
+        ("22-Feb-18", ["2018-02-22T00:00:00Z"]),
+        ("22-Feb-18 14:30:05", ["2018-02-22T14:30:05Z"]),
+        ("20240324", ["2024-03-24T00:00:00Z"]),
+        ("24032024", ["2024-03-24T00:00:00Z"]),
+        ("20240324144235", ["2024-03-24T14:42:35Z"]),
+        ("45375", []),
+        ("31.02.2024", []),
+        ("yesterday", []),
+    ],
+)
+def test_refusal_suggests_only_formats_that_read_the_value(timestamps, value, expected):
+    with pytest.raises(InputError, match="--time-format") as refusal:
+        timestamps(value)
+    formats = re.findall(r"'(%[^']*)'", str(refusal.value))
+    assert [timestamps(value, time_format=form)[0] for form in formats] == expected
 
 
 def test_existing_timestamp_of_the_same_instant_is_kept(read):

@@ -17,7 +17,7 @@ import msgspec
 from replog.importer.fields import decode_fields
 from replog.importer.options import FileFormat, ImportOptions
 from replog.importer.source import InputError, Source, SourceRecord
-from replog.importer.sql_clients import ESCAPE_ADVICE, ROW_COUNT, EscapeCheck
+from replog.importer.sql_clients import ESCAPE_ADVICE, NAME_ABOVE_JSON, ROW_COUNT, EscapeCheck
 
 _CUT_OFF: Final = "the file is cut off inside a JSON value"
 _TOKEN_START: Final = re.compile("[^ \t\n\ufeff]")
@@ -147,7 +147,7 @@ class _JsonScanner:
         line = self.line + self._text.count("\n", self._offset, error.pos)
         where = "" if line == self.line else f" on line {line}"
         cause = f"{error.msg.removesuffix(' at')} at {self._text[error.pos : error.pos + 20]!r}"
-        if self.line == 1 and self._text[error.pos].isalpha() and error.pos == 0:
+        if self.line == 1 and error.pos == 0 and NAME_ABOVE_JSON.match(self._text):
             cause += ". If this is a column's name, omit it with psql -At, mysql -N or sqlcmd -h -1"
         return self._source.error(self.line, f"the JSON is malformed{where}: {cause}")
 

@@ -24,6 +24,8 @@ _DISPLAY_LAYOUTS: Final = {
 """The clients that print a layout, by the pattern of its first lines."""
 ROW_COUNT: Final = re.compile(r"\((\d{1,18}) row(?:s|\(s\))?( affected)?\)")
 """The last line of psql or, with the second group, of sqlcmd."""
+NAME_ABOVE_JSON: Final = re.compile(r"[^\W\d][^\n{\[]*\n(?:-+\s*\n)?[{\[]")
+"""The start of a result whose only column holds JSON."""
 
 SQLCMD_JSON_ADVICE: Final = (
     'export the rows with `sqlcmd -y 0 -Q "SET NOCOUNT ON; SELECT (SELECT t.* FOR JSON PATH, '
@@ -55,8 +57,7 @@ _CLEAR_ESCAPE: Final = re.compile(r"\\(?![bfrt][a-z])(?!(?<=\w\\)[bfnrt][._-]?[a
 
 
 def advise_export(*clients: str) -> str:
-    """Return the advice for these clients, or for all of them."""
-    *others, last = (_EXPORT_COMMANDS[client] for client in clients or _EXPORT_COMMANDS)
+    *others, last = (_EXPORT_COMMANDS[client] for client in clients)
     return f"export the rows with {', '.join(others)}{' or ' if others else ''}{last}"
 
 
