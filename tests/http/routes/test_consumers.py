@@ -111,6 +111,13 @@ def test_plain_commit_keeps_the_failed_entries_and_returns_the_external_offset(m
     assert (list(view["failed"]), view["external_id"]) == (["3"], 4)
 
 
+@pytest.mark.parametrize("filters", ["topic=orders", 151 * "a", 7], ids=["text", "long", "number"])
+def test_commit_with_other_filters_than_checksums_is_refused(master, filters):
+    body = {"lease": "1-1", "handled_id": 5, "filters": filters}
+    response = master.request("acme", "PUT", "/acme", body)
+    assert (response.status_code, response.json()["field"]) == (400, "filters")
+
+
 def test_empty_lease_is_not_taken_for_a_reset(master):
     assert master.request("acme", "PUT", "/acme", {"lease": "", "handled_id": 5}).status_code == 409
 

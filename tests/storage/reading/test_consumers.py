@@ -98,6 +98,22 @@ def test_record_of_a_loss_is_kept_in_trailers_headers_and_a_restored_log():
     assert replay_consumer_changes(lines, None) == known
 
 
+def test_filters_are_kept_in_trailers_and_headers_but_not_in_a_restored_log():
+    disk, log = new_log()
+    filters = "1 0d4cbb 5e1f02"
+    known = {"mailer": ConsumerState(EntryId(0), filters=filters)}
+    append_changes(log, "a", **known)
+    fill(disk, log, 2)
+    stored = {"mailer": {"handled": 0, "filters": filters}}
+    assert lines_of(disk, "batch")[0]["consumers"] == stored
+    assert lines_of(disk, "segment")[-1]["consumers"] == stored
+    assert open_log(disk).consumers.all == known
+    renewal = BackupRewriter(DataFiles(disk, DIRECTORY), LOG_ID, LogId("new"), RestorePoint())
+    lines = b"".join(batches.payload for batches in renewal.batches())
+    assert b"filters" not in lines
+    assert replay_consumer_changes(lines, None) == {"mailer": ConsumerState(EntryId(0))}
+
+
 def test_deleted_consumer_does_not_reappear_from_an_older_header():
     disk, log = new_log()
     append_changes(log, "a", mailer=MAILER)

@@ -1,0 +1,71 @@
+"""The summary of a consumer's filters that each commit stores: `FIRST_ID CONDITIONS TOPIC…`.
+
+PURE. The nodes store the summary without parsing it. It has checksums in place of the filters,
+which can be long and can contain personal data. Later releases compare their checksums with stored
+ones, so the way in which they are computed must not change.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from binascii import crc32
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+from replog.topic_filter import TopicFilter, TopicPattern
+
+_SUMMARY_PATTERN = re.compile(r"[0-9]+( [0-9a-f]{6}){2,}")
+
+
+def _checksum(*texts: str) -> str:
+    """Return 24 bits that do not depend on the order of `texts`."""
+    encoded = json.dumps(sorted(texts)).encode()
+    return f"{crc32(encoded) >> 8:06x}"
+
+
+@dataclass(frozen=True, slots=True)
+class FilterSummary:
+    """The filters with which a consumer's offset has passed the entries from `first_id` on.
+
+    Attributes:
+        conditions: one checksum of all the conditions.
+        topics: the checksum of each topic pattern.
+    """
+
+    first_id: int
+    conditions: str
+    topics: frozenset[str]
+
+    @classmethod
+    def of(cls, first_id: int, topic: TopicFilter, where: Iterable[str]) -> FilterSummary:
+        return cls(first_id, _checksum(*where), frozenset(map(_checksum, topic)))
+
+    @classmethod
+    def parse(cls, text: str | None) -> FilterSummary | None:
+        """Return None if `text` is absent, or has another format."""
+        if text is None or not _SUMMARY_PATTERN.fullmatch(text):
+            return None
+        first_id, conditions, *topics = text.split()
+        return cls(int(first_id), conditions, frozenset(topics))
+
+    def __str__(self) -> str:
+        return " ".join([str(self.first_id), self.conditions, *sorted(self.topics)])
+
+    def continuing(self, previous: FilterSummary | None) -> FilterSummary:
+        """Return this summary, extended back to the start of `previous` if the filters match."""
+        if previous is None:
+            return self
+        if previous.conditions != self.conditions or previous.topics != self.topics:
+            return self
+        return replace(self, first_id=min(self.first_id, previous.first_id))
+
+    def covers(self, pattern: TopicPattern, where: Iterable[str]) -> bool:
+        """Return whether these filters are known to select all that `pattern` and `where` do."""
+        if self.conditions not in {_checksum(), _checksum(*where)}:
+            return False
+        prefixes = [
+            TopicPattern(pattern.text[:length], is_prefix=True)
+            for length in range(len(pattern.text) + 1)
+        ]
+        return any(_checksum(str(wider)) in self.topics for wider in [pattern, *prefixes])

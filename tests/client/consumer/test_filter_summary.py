@@ -1,0 +1,60 @@
+"""The stored checksums of a consumer's filters."""
+
+from itertools import product
+
+import msgspec
+import pytest
+
+from replog.client.consumer.filter_summary import FilterSummary
+from replog.http.routes.consumers import CommitOffsetRequest
+from replog.topic_filter import TOPIC_PATTERNS_MAX, TopicFilter, TopicPattern
+
+
+def summarize(*topics, first_id=1, where=()):
+    return FilterSummary.of(first_id, TopicFilter.parse(*topics), where)
+
+
+def test_stored_format_does_not_change():
+    summary = summarize("orders", "café-*", first_id=17, where=["b=2", "a=1"])
+    assert str(summary) == "17 4ea1a6 064bba 9b1bac"
+    assert FilterSummary.parse(str(summary)) == summary
+
+
+def test_master_accepts_the_longest_summary():
+    topics = [f"{number:x}".ljust(255, "x") for number in range(TOPIC_PATTERNS_MAX)]
+    text = str(summarize(*topics, first_id=10**15))
+    assert msgspec.convert({"handled_id": 1, "filters": text}, CommitOffsetRequest).filters == text
+
+
+@pytest.mark.parametrize("text", [None, "", "17", "17 0d4cbb", "a 0d4cbb 5e1f02", "17 0d4cbb 5e"])
+def test_text_of_another_format_is_ignored(text):
+    assert FilterSummary.parse(text) is None
+
+
+def test_only_the_same_filters_continue_a_range():
+    previous = summarize("a", "b", first_id=3, where=["k=1", "m=2"])
+    same = summarize("b", "a", first_id=9, where=["m=2", "k=1"])
+    assert same.continuing(previous).first_id == 3
+    assert summarize("a", first_id=9, where=["k=1", "m=2"]).continuing(previous).first_id == 9
+    assert summarize("a", "b", first_id=9).continuing(previous).first_id == 9
+
+
+def test_pattern_is_covered_exactly_if_the_old_one_matches_all_of_its_topics():
+    patterns = ["*", "a", "a*", "ab", "ab*", "b", "b*"]
+    topics = [None, "a", "ab", "abc", "ac", "b", "bc", "c"]
+    for old, new in product(map(TopicPattern.parse, patterns), repeat=2):
+        expected = all(old.matches(topic) for topic in topics if new.matches(topic))
+        assert summarize(str(old)).covers(new, []) is expected, (old, new)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_covered"),
+    [
+        ([], ["k=1"], True),
+        (["k=1"], ["k=1"], True),
+        (["k=1"], [], False),
+        (["k=1"], ["k=2"], False),
+    ],
+)
+def test_conditions_are_covered_by_the_same_ones_or_by_none(old, new, is_covered):
+    assert summarize("a", where=old).covers(TopicPattern("a"), new) is is_covered
