@@ -73,15 +73,27 @@ class Leases:
             self._world.count("lease granted")
             self._granted.setdefault(consumer, set()).add(answer.outcome.holder)
             self._replaced |= earlier
+            self._check_filters(answer.outcome.handled_id, answer.outcome.filters)
             for _ in range(2):
                 delay = self._world.random.randint(0, RENEWAL_DELAY_MAX)
                 node.after(delay, partial(self._renew, node, consumer, answer.outcome))
 
     def _renew(self, node: SimNode, consumer: str, granted: ConsumerState) -> None:
-        """Renew a lease at the node that granted it, which may have been replaced since."""
-        command = CommitOffset(granted.handled_id, granted.lease)
+        """Renew a lease at the node that granted it, which may have been replaced since.
+
+        The first renewal moves the offset by one entry, with filters that name the new offset.
+        """
+        handled_id = EntryId(granted.handled_id + 1)
+        command = CommitOffset(handled_id, granted.lease, filters=str(handled_id))
         self._renewals.add(request := self._world.clients.next_number())
         node.deliver(ConsumerRequested(request, consumer, command))
+
+    def _check_filters(self, handled_id: int, filters: str) -> None:
+        """Check that the filters of a commit are kept and lost only together with its offset."""
+        if filters:
+            self._world.count("filters of a consumer kept")
+        if int(filters or 0) != handled_id:
+            raise_violation("P2", f"the offset {handled_id} has the filters {filters!r}")
 
     def check_final_state(self, master: SimNode) -> None:
         """Check that the log has the latest leases, and that the master knows them."""
@@ -93,6 +105,8 @@ class Leases:
         known = {name: one.holder for name, one in master.core.leader.offsets.all().items()}
         if known != holders:
             raise_violation("P2", f"the master knows the holders {known}, but stores {holders}")
+        for stored in consumers.values():
+            self._check_filters(stored["handled"], stored.get("filters", ""))
         for lease in filter(None, (one.get("lease") for one in consumers.values())):
             if int(lease.partition("-")[0]) < self.revoked_before:
                 raise_violation("P2", f"the lease {lease} has outlived a take-over or a loss")
