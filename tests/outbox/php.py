@@ -10,6 +10,7 @@ import pytest
 
 from replog.testing import free_ports
 from tests.outbox.guide import block_with
+from tests.project.source import ROOT
 from tests.support.cluster import clean_environment
 from tests.support.mysql import PASSWORD, MysqlConnection
 from tests.support.tools import REQUIRE_TOOLS
@@ -36,8 +37,9 @@ class PhpApplication:
         for statement in (block_with("ENGINE=InnoDB") + OWN_TABLES).split(";"):
             self.execute(statement)
         address = f"host=127.0.0.1;port={server.port};dbname={self.database.rpartition('/')[2]}"
-        for name, text in (("publish.php", "function set_status"), ("hook.php", "hash_hmac")):
-            (directory / name).write_text(re.sub(r"host=db;dbname=\w+", address, block_with(text)))
+        for name in ("publish.php", "hook.php"):
+            program = (ROOT / "examples/outbox" / name).read_text()
+            (directory / name).write_text(re.sub(r"host=db;dbname=\w+", address, program))
 
     def execute(self, statement):
         with MysqlConnection(self.database) as connection:
