@@ -17,7 +17,6 @@ from tests.support.up import up
 APPLICATION_SECTION = re.compile(r"## Record an event before you respond.*?(?=\n## )", re.DOTALL)
 """The section that test_application.py runs."""
 AUDIT_LOG = APPLICATION_SECTION.sub("", (ROOT / "docs/guides/audit-log.md").read_text())
-RECIPES = (ROOT / "docs/guides/audit-recipes.md").read_text()
 CUSTOMERS = (ROOT / "docs/guides/customers.md").read_text()
 COMMAND_AND_OUTPUT = re.compile(r"^    (\S.*)\n(?:\n```text\n([^`]*)\n```)?", re.MULTILINE)
 
@@ -64,13 +63,13 @@ def admin(tmp_path):
 
 
 def test_search_and_proofs_work_on_the_local_cluster(tmp_path):
-    text = AUDIT_LOG + RECIPES.partition("## Record who wrote each entry")[0]
+    text = AUDIT_LOG.partition("### Record who wrote each entry")[0]
     with up(tmp_path, "--failover", "new") as running:
         assert follow(text, tmp_path, REPLOG_URL=running.urls[0]) == 3
 
 
 def test_search_proofs_and_authors_work_with_tokens(tmp_path, admin):
-    assert follow(AUDIT_LOG + RECIPES, tmp_path, **admin) == 4
+    assert follow(AUDIT_LOG, tmp_path, **admin) == 4
 
 
 def test_customer_reads_only_the_topics_with_its_prefix(tmp_path, admin):

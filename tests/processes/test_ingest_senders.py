@@ -176,7 +176,7 @@ def test_syslog_ng_ships_every_line_of_a_burst_with_its_time(urls, tmp_path):
 @pytest.mark.slow
 @needs("syslog-ng")
 def test_syslog_ng_ships_only_the_access_log_to_a_second_cluster(tmp_path):
-    guide = (ROOT / "docs/guides/audit-recipes.md").read_text()
+    guide = (ROOT / "docs/guides/audit-log.md").read_text()
     blocks = dict(re.findall(r"^```(toml|conf)\n(.*?)^```$", guide, re.DOTALL | re.MULTILINE))
     (tmp_path / "node.toml").write_text(blocks["toml"])
     (tmp_path / "tokens").write_text(f"ann admin {TOKENS['admin']}\n")
