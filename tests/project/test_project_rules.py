@@ -20,7 +20,7 @@ PURE_MAY_IMPORT = {
     "__future__", "abc", "array", "binascii", "bisect", "collections", "collections.abc",
     "contextlib", "dataclasses", "datetime", "decimal", "html", "posixpath", "textwrap",
     "enum", "functools", "hashlib", "heapq", "itertools", "json", "math", "msgspec", "operator",
-    "re", "string", "struct", "types", "typing", "urllib.parse",
+    "re", "string", "struct", "types", "typing", "unicodedata", "urllib.parse",
 }  # fmt: skip
 """Modules without clocks, randomness, I/O, threads or logging. TYPE_CHECKING imports are exempt."""
 

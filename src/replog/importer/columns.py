@@ -77,12 +77,12 @@ class RowEncoder:
     def __init__(
         self, header: Sequence[str], contents: Sequence[ColumnContent], warn: Callable[[str], None]
     ) -> None:
-        self._names = _name_columns(header, contents, warn)
-        self._generated_names = set(self._names) - set(header)
+        self.names = _name_columns(header, contents, warn)
+        self._generated_names = set(self.names) - set(header)
         self._nested = [
-            name for name, content in zip(self._names, contents, strict=True) if content.is_nested
+            name for name, content in zip(self.names, contents, strict=True) if content.is_nested
         ]
-        for name, content in zip(self._names, contents, strict=True):
+        for name, content in zip(self.names, contents, strict=True):
             if description := content.describe_text_cells():
                 warn(f"the column {name!r} {description}")
 
@@ -107,7 +107,7 @@ class RowEncoder:
                 yield msgspec.json.encode({name: variant[name] for name in kept})
 
     def _to_fields(self, cells: Sequence[str]) -> dict[str, str]:
-        fields = dict(zip(self._names, cells, strict=False))
+        fields = dict(zip(self.names, cells, strict=False))
         fields.pop("", None)
         return fields
 
