@@ -1,5 +1,6 @@
 """The `systemctl` of `machine.py`. It runs the node, and only notes the state of other units.
 
+A stop or a restart also reaches the units with `Requires=`, as in systemd, but a start does not.
 A timer starts its service at the worst moment, which is just before the timer stops.
 """
 
@@ -38,6 +39,10 @@ def is_active(unit):
 def active_units(patterns):
     units = sorted(path.stem for path in STATE.glob("*.active"))
     return [unit for unit in units if is_active(unit) and any(fnmatch(unit, p) for p in patterns)]
+
+
+def active_dependents(unit):
+    return [other for other in active_units(["*"]) if setting(other, "Requires") == unit]
 
 
 def start(unit):
@@ -92,13 +97,19 @@ def main(*arguments):
                 (STATE / f"{unit}.enabled").touch()
                 if "--now" in arguments:
                     start(unit)
+            case "disable":
+                (STATE / f"{unit}.enabled").unlink()
             case "start":
                 start(unit)
+            case "stop" if "--job-mode=ignore-requirements" in arguments:
+                stop(unit)
             case "stop":
-                stop(unit)
+                for each in (*active_dependents(unit), unit):
+                    stop(each)
             case "restart" | "try-restart":
-                stop(unit)
-                start(unit)
+                for each in (unit, *active_dependents(unit)):
+                    stop(each)
+                    start(each)
             case _:
                 sys.exit(f"the fake systemctl lacks `{action}`")
 
