@@ -2,14 +2,15 @@
 # audit.sh [OPTIONS]   checks the pinned runtime packages for known vulnerabilities (osv.dev)
 #
 # Findings are only warnings, because a new advisory must not block an unrelated change.
+# With REPLOG_REQUIRE_AUDIT=1, a finding or an incomplete check is a failure.
 # OPTIONS are passed to pip-audit.
-cd "$(dirname "$0")/.." || exit 0
+cd "$(dirname "$0")/.." || exit
 venv=.venv-audit
 [ -x $venv/bin/pip-audit ] || {
   "${PYTHON:-python3}" -m venv $venv \
     && timeout 120 $venv/bin/pip install --quiet --disable-pip-version-check --retries 1 pip-audit==2.10.1
 } >/dev/null 2>&1
-found=$(timeout 30 $venv/bin/pip-audit --vulnerability-service osv --timeout 5 --progress-spinner off \
+found=$(timeout 120 $venv/bin/pip-audit --vulnerability-service osv --timeout 5 --progress-spinner off \
   --disable-pip --requirement requirements/runtime.txt --requirement requirements/drivers.txt \
   "$@" 2>&1)
 case $? in
@@ -17,5 +18,6 @@ case $? in
   *) case $found in
        *"Found "*" known vulnerabilit"*) printf 'warning: %s\n' "$found" ;;
        *) echo "warning: could not check for known vulnerabilities: $(echo "$found" | tail -n 1 | cut -c 1-200)" ;;
-     esac ;;
+     esac
+     [ -z "${REPLOG_REQUIRE_AUDIT:-}" ] || exit 1 ;;
 esac

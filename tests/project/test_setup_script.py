@@ -8,6 +8,7 @@ import subprocess
 import tomllib
 
 import pytest
+import yaml
 
 from replog.config import load_settings
 from tests.project.source import ROOT
@@ -101,7 +102,9 @@ AUDIT_FINDING = "Found 1 known vulnerability in 1 package\nName Version ID\nh11 
         ),
     ],
 )
-def test_dependency_audit_findings_are_only_warnings(tmp_path, status, audit_output, expected):
+def test_dependency_audit_fails_only_in_the_weekly_workflow(
+    tmp_path, status, audit_output, expected
+):
     (tmp_path / "requirements").mkdir()
     script = shutil.copy(ROOT / "requirements" / "audit.sh", tmp_path / "requirements")
     program = tmp_path / ".venv-audit" / "bin" / "pip-audit"
@@ -111,6 +114,14 @@ def test_dependency_audit_findings_are_only_warnings(tmp_path, status, audit_out
     done = subprocess.run(["sh", script], capture_output=True, text=True, check=False, timeout=30)
     assert done.returncode == 0
     assert done.stdout.startswith(expected)
+
+    workflow = yaml.safe_load((ROOT / ".github/workflows/audit.yml").read_text())
+    step = workflow["jobs"]["audit"]["steps"][-1]
+    environment = os.environ | step["env"]
+    weekly = subprocess.run(
+        ["sh", "-ec", step["run"]], cwd=tmp_path, env=environment, check=False, timeout=30
+    )
+    assert weekly.returncode == status
 
 
 BOUNDED = re.compile(r'[a-z0-9-]+>=[0-9.]+(; sys_platform [=!]= "win32")?')
