@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from replog import Client, OtherLogError
+from replog import Client, OtherLogError, UnknownIdError
 from replog.credentials.tokens import add_token
 from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, S1, ProcessCluster, replog
@@ -50,21 +50,42 @@ class Inbox:
             )
 
 
+class IdInbox:
+    """An exactly-once consumer that stores a plain id, which does not name its log."""
+
+    def __init__(self, name):
+        self.name = name
+        self.last_id = 0
+        self.messages = []
+
+    def catch_up(self, client):
+        def handle(entry):
+            self.last_id = entry.id
+            self.messages.append(entry.message)
+
+        client.consume(self.name, handle, after=lambda: self.last_id, until_now=True)
+
+
 def restore_with_loss(cluster, connect, directory, *options, settings=None):
     """Lose the last entries in a restore, and return the positions of the old log's readers."""
     inboxes = {name: Inbox(directory, name) for name in ("behind", "quiet", "ahead")}
+    inboxes |= {name: IdInbox(name) for name in ("id_behind", "id_at_end", "id_ahead", "id_moved")}
     with connect() as client:
         for message in RESTORED[:BEHIND_ID]:
             client.append(message, topic="early")
         inboxes["behind"].catch_up(client)
         inboxes["quiet"].catch_up(client, topic="early")
+        for name in ("id_behind", "id_ahead", "id_moved"):
+            inboxes[name].catch_up(client)
         for message in RESTORED[BEHIND_ID:]:
             client.append(message)
+        inboxes["id_at_end"].catch_up(client)
         master_url = cluster.url(cluster.current_master())
         backup = replog("backup", directory / "backup", "--url", master_url, settings=settings)
         assert backup.returncode == 0, backup.stderr
         client.append_many(LOST)
         inboxes["ahead"].catch_up(client)
+        inboxes["id_ahead"].catch_up(client)
         suffix = next(client.read(after=0)).checkpoint.partition("-")[2]
     for node in cluster.nodes:
         cluster.kill(node)
@@ -110,6 +131,7 @@ def kept(tmp_path_factory):
         cluster.kill(cluster.current_master())
         cluster.wait_for_master()
         log.limited_token = limited_token
+        log.settings = settings
         yield log
 
 
@@ -161,6 +183,61 @@ def test_exactly_once_consumer_that_has_processed_lost_entries_stops(kept):
     with kept.connect(REFUSAL_RETRY_S) as client, pytest.raises(OtherLogError):
         kept.ahead.catch_up(client)
     assert kept.ahead.messages == [*RESTORED, *LOST]
+
+
+@pytest.mark.parametrize("name", ["id_behind", "id_at_end"])
+def test_consumer_with_the_plain_id_of_a_restored_entry_continues(kept, name):
+    inbox = getattr(kept, name)
+    with kept.connect() as client:
+        inbox.catch_up(client)
+    assert inbox.messages == [*RESTORED, *NEW]
+
+
+def test_consumer_with_the_plain_id_of_a_lost_entry_stops_until_it_goes_back(kept):
+    inbox = kept.id_ahead
+    with kept.connect() as client:
+        with pytest.raises(UnknownIdError, match="may have been lost") as refusal:
+            inbox.catch_up(client)
+        advice = re.search(r"stored before the recovery.* or (\d+) if", str(refusal.value))
+        inbox.last_id = int(advice[1])
+        inbox.catch_up(client)
+    assert inbox.messages == [*RESTORED, *LOST, *NEW]
+
+
+def test_consumer_whose_plain_id_was_moved_to_a_new_entry_can_keep_that_id(kept):
+    inbox = kept.id_moved
+    inbox.last_id = AHEAD_ID
+    with kept.connect() as client:
+        with pytest.raises(UnknownIdError) as refusal:
+            inbox.catch_up(client)
+        advice = re.search(r"from after the recovery.* `replog (.*)`", str(refusal.value))
+        url = kept.cluster.url(kept.cluster.current_master())
+        deleted = replog(*advice[1].split(), "--url", url, settings=kept.settings)
+        assert deleted.returncode == 0, deleted.stderr
+        inbox.catch_up(client)
+    assert inbox.messages == [*RESTORED[:BEHIND_ID], "new 9"]
+
+
+def test_consumer_with_a_plain_id_continues_after_an_erasure(tmp_path):
+    inbox = IdInbox("mailer")
+    with ProcessCluster(tmp_path, secondaries=0) as cluster:
+        cluster.start_all()
+        with Client(cluster.urls) as client:
+            client.append_many(["secret", "public"])
+            inbox.catch_up(client)
+        cluster.stop(MASTER)
+        erase = ("erase", cluster.master.data, tmp_path / "archive", "--contains", "secret")
+        code = re.search(r"--confirm (\w+)", replog(*erase).stderr)[1]
+        assert replog(*erase, "--confirm", code).returncode == 0
+        cluster.empty(MASTER)
+        assert (
+            replog("restore", "--from", tmp_path / "archive", cluster.master.data).returncode == 0
+        )
+        cluster.start_all()
+        with Client(cluster.urls) as client:
+            client.append("new")
+            inbox.catch_up(client)
+    assert inbox.messages == ["secret", "public", "new"]
 
 
 def test_quiet_consumer_renews_its_checkpoint_before_a_trim_can_expire_it(kept):

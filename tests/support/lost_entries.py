@@ -49,7 +49,7 @@ class Ledger:
 
 
 def advised_checkpoint(refusal: UnknownIdError) -> str:
-    [checkpoint] = re.findall(r"Store the checkpoint '(.*?)'", str(refusal))
+    [checkpoint] = re.findall(r"store the checkpoint '(.*?)'", str(refusal))
     return checkpoint
 
 

@@ -111,7 +111,8 @@ def test_filters_are_kept_in_trailers_and_headers_but_not_in_a_restored_log():
     renewal = BackupRewriter(DataFiles(disk, DIRECTORY), LOG_ID, LogId("new"), RestorePoint())
     lines = b"".join(batches.payload for batches in renewal.batches())
     assert b"filters" not in lines
-    assert replay_consumer_changes(lines, None) == {"mailer": ConsumerState(EntryId(0))}
+    restored = ConsumerState(EntryId(0), intact_id=log.head.last_id)
+    assert replay_consumer_changes(lines, None) == {"mailer": restored}
 
 
 def test_deleted_consumer_does_not_reappear_from_an_older_header():
@@ -190,8 +191,8 @@ def test_restored_log_keeps_consumer_offsets_and_drops_leases():
         restored.append_batches([batches])
     restored.sync()
     consumers = {
-        "mailer": ConsumerState(EntryId(3), failed=MAILER.failed),
-        "other": ConsumerState(EntryId(2)),
+        "mailer": ConsumerState(EntryId(3), failed=MAILER.failed, intact_id=log.head.last_id),
+        "other": ConsumerState(EntryId(2), intact_id=log.head.last_id),
     }
     assert restored.consumers.all == consumers
     assert restored.head.last_id == log.head.last_id
