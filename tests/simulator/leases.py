@@ -40,6 +40,7 @@ class Leases:
         self._requests: dict[int, tuple[str, frozenset[str]]] = {}
         """The consumer of each request, and the holders that were known when it was sent."""
         self._decided_requests: set[int] = set()
+        self._moves: dict[int, tuple[str, ConsumerState]] = {}
         self._renewals: set[int] = set()
         self._granted: dict[str, set[str]] = {}
         self._replaced: set[str] = set()
@@ -66,6 +67,9 @@ class Leases:
     def answered(self, node: SimNode, answer: AnswerConsumer) -> None:
         if answer.request in self._renewals:
             return  # `ReadRules` checks the response to a renewal.
+        if answer.request in self._moves:
+            self._schedule_renewals(node, answer)
+            return
         consumer, earlier = self._requests.pop(answer.request)
         if isinstance(answer.outcome, ConsumerState | Denied):
             self._decided_requests.add(answer.request)
@@ -74,17 +78,30 @@ class Leases:
             self._granted.setdefault(consumer, set()).add(answer.outcome.holder)
             self._replaced |= earlier
             self._check_filters(answer.outcome.handled_id, answer.outcome.filters)
-            for _ in range(2):
-                delay = self._world.random.randint(0, RENEWAL_DELAY_MAX)
-                node.after(delay, partial(self._renew, node, consumer, answer.outcome))
+            node.after(0, partial(self._move_offset, node, consumer, answer.outcome))
 
-    def _renew(self, node: SimNode, consumer: str, granted: ConsumerState) -> None:
-        """Renew a lease at the node that granted it, which may have been replaced since.
+    def _move_offset(self, node: SimNode, consumer: str, granted: ConsumerState) -> None:
+        """Move the offset by one entry, with filters that name the new offset.
 
-        The first renewal moves the offset by one entry, with filters that name the new offset.
+        With `failed`, the commit is stored at once. Most histories end before a plain one would be.
         """
         handled_id = EntryId(granted.handled_id + 1)
-        command = CommitOffset(handled_id, granted.lease, filters=str(handled_id))
+        command = CommitOffset(handled_id, granted.lease, failed={}, filters=str(handled_id))
+        request = self._world.clients.next_number()
+        self._moves[request] = consumer, granted
+        node.deliver(ConsumerRequested(request, consumer, command))
+
+    def _schedule_renewals(self, node: SimNode, move: AnswerConsumer) -> None:
+        consumer, granted = self._moves.pop(move.request)
+        if isinstance(move.outcome, ConsumerState):
+            granted = move.outcome  # A commit with `failed` replaces the lease.
+        for _ in range(2):
+            delay = self._world.random.randint(0, RENEWAL_DELAY_MAX)
+            node.after(delay, partial(self._renew, node, consumer, granted))
+
+    def _renew(self, node: SimNode, consumer: str, granted: ConsumerState) -> None:
+        """Renew a lease at the node that granted it, which may have been replaced since."""
+        command = CommitOffset(granted.handled_id, granted.lease)
         self._renewals.add(request := self._world.clients.next_number())
         node.deliver(ConsumerRequested(request, consumer, command))
 
