@@ -12,9 +12,10 @@ from tests.support.old_log import OldLog
 _TEMPLATE_COUNT = 1009
 
 
-def old_log(entries: int) -> OldLog:
-    """Return three years of single appends, in segments of the default size."""
-    return OldLog(entries=entries, segments=1, users=15_000, end=datetime(2026, 12, 27, tzinfo=UTC))
+def old_log(entries: int, *, is_busy: bool = False) -> OldLog:
+    """Return three years of appends, in segments of the default size."""
+    end = datetime(2026, 12, 27, tzinfo=UTC)
+    return OldLog(entries=entries, segments=1, users=15_000, end=end, is_busy=is_busy)
 
 
 _TEMPLATES = [

@@ -3,6 +3,8 @@
 One node of each system holds the same events, and answers through its Python client. Every round
 reads something else. The program fails unless both systems return the same rows.
 
+The main case is a busy log, whose batches have mixed sizes. The second is a log of single appends.
+
 A second table shows what the first build of the field index costs, and how it affects appends.
 A third shows what a search within a topic or prefix costs, and a fourth one by the events' time.
 """
@@ -39,6 +41,8 @@ from tests.support.old_log import OldEntry, OldLog
 
 LOOKUP_ROUNDS = 21
 SCAN_ROUNDS = 3
+BUSY = "busy"
+SINGLE = "single"
 _PAGE_ROWS = 2000
 """This is about the size of the pages that replog's client requests."""
 _FIRST_ENTRIES = 1000
@@ -258,21 +262,20 @@ def _measure_reads(
                     if before[-1].digest != our_answer.digest:
                         raise BenchmarkError(f"{read.title}: the versions differ for {entry.id}")
             found = two_digits(median(answer.rows for answer in ours)).removesuffix(".0")
-            row = [read.title, f"{log.entries:,}", found, _duration(ours), _duration(theirs)]
+            row = [read.title, _title(log), found, _duration(ours), _duration(theirs)]
             if before:
                 row += _duration(before), f"{_cpu_time(ours)} / {_cpu_time(before)}"
             yield row
 
 
 def measure(
-    directory: Path, entries: int, program: programs.Program, before: Path | None
+    directory: Path, log: OldLog, program: programs.Program, before: Path | None
 ) -> tuple[list[list[str]], dict[str, str], list[list[str]]]:
     """Return the measurements of one log: its reads, its field index and its topic searches.
 
     Data that is already in `directory` is used again.
     """
     directory.mkdir(exist_ok=True)
-    log = old_log(entries)
     _prepare(directory, log)
     with ExitStack() as stack:
         cursor = stack.enter_context(_postgres(Postgres(program, directory / "postgres"), log))
@@ -284,10 +287,15 @@ def measure(
             # The build takes minutes, during which the kernel may evict pages that are not in use.
             _load_into_page_cache(directory)
             rows = [*_measure_reads(log, cursor, node, other)]
-            searches = [*topic_search.measure(log, [node, other] if other else [node])]
+            nodes = [node, other] if other else [node]
+            searches = [*topic_search.measure(log, _title(log), nodes)]
     measurements |= field_index.build_beside_trickle(directory)
     measurements |= field_index.appends_during_build(directory)
     return rows, measurements, searches
+
+
+def _title(log: OldLog) -> str:
+    return f"{log.entries:,}, {BUSY if log.is_busy else SINGLE}"
 
 
 def _duration(answers: Sequence[Answer]) -> str:
@@ -302,6 +310,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.old_log", description=__doc__)
     add = parser.add_argument
     add("--entries", type=int, nargs="+", default=[300_000, 3_000_000], help="each log's length")
+    add("--logs", nargs="+", choices=[BUSY, SINGLE], default=[BUSY, SINGLE], help="their kinds")
     add("--keep", type=Path, metavar="DIR", help="keep the data here, and use it again next time")
     add("--programs", nargs="+", type=Path, default=[], metavar="DIR", help="search before PATH")
     add("--before", type=Path, metavar="CHECKOUT", help="also time the reads of this version")
@@ -312,25 +321,29 @@ def main(arguments: Sequence[str] | None = None) -> None:
         parser.error(f"{options.keep} is not a directory")
     if options.before and not (options.before / "src/replog").is_dir():
         parser.error(f"{options.before} is not a checkout of replog")
+    logs = {
+        f"{count}-{kind}": old_log(count, is_busy=kind == BUSY)
+        for count in options.entries
+        for kind in options.logs
+    }
     try:
         program = programs.find(programs.POSTGRES, programs.search_path(options.programs))
         with TemporaryDirectory(prefix="replog-old-log-") as temporary:
             Path(temporary).chmod(0o711)  # PostgreSQL may run as another user
             parent = Path(options.keep or temporary).absolute()
             results = [
-                measure(parent / str(count), count, program, options.before)
-                for count in options.entries
+                measure(parent / name, log, program, options.before) for name, log in logs.items()
             ]
             timed_log = old_log(min(options.entries))
             directory = parent / f"{timed_log.entries}-timed"
             days = [*event_times.measure(directory, timed_log, options.before)]
     except BenchmarkError as error:
         sys.exit(f"The comparison failed: {error}")
-    header = ["Read", "Entries", "Returned", "replog, ms", f"PostgreSQL {program.version}, ms"]
+    header = ["Read", "Log", "Returned", "replog, ms", f"PostgreSQL {program.version}, ms"]
     header += ["Before, ms", "Node's CPU now / before, ms"] if options.before else []
     reads, measurements, searches = zip(*results, strict=True)
     print(markdown_table(header, (row for rows in zip(*reads, strict=True) for row in rows)))
-    header = ["Field index", *(f"{count:,} entries" for count in options.entries)]
+    header = ["Field index", *map(_title, logs.values())]
     print()
     rows = ([name, *(one[name] for one in measurements)] for name in measurements[0])
     print(markdown_table(header, rows))

@@ -29,10 +29,10 @@ SEARCHES = {
 
 def header(*, has_other: bool) -> list[str]:
     unit = "now / before, ms" if has_other else "ms"
-    return ["Topic", "Entries", "Share, %", "Read, ms", *(f"{name}, {unit}" for name in SEARCHES)]
+    return ["Topic", "Log", "Share, %", "Read, ms", *(f"{name}, {unit}" for name in SEARCHES)]
 
 
-def measure(log: OldLog, nodes: list[Node]) -> Iterator[list[str]]:
+def measure(log: OldLog, title: str, nodes: list[Node]) -> Iterator[list[str]]:
     """Yield a row for one topic and for each prefix. Raises: BenchmarkError if the nodes differ."""
     headers = {"Accept": "application/x-ndjson", "Accept-Encoding": "identity"}
     with httpx2.Client(headers=headers, timeout=3600, trust_env=False) as http:
@@ -40,7 +40,7 @@ def measure(log: OldLog, nodes: list[Node]) -> Iterator[list[str]]:
             count, read = _time(http, nodes[:1], {"topic": topic})
             searches = (_time(http, nodes, {"topic": topic, **one})[1] for one in SEARCHES.values())
             share = f"{100 * count / log.entries:.2g}"
-            yield [f"`{topic}`", f"{log.entries:,}", share, read, *searches]
+            yield [f"`{topic}`", title, share, read, *searches]
 
 
 def _time(http: httpx2.Client, nodes: list[Node], query: dict[str, str]) -> tuple[int, str]:

@@ -1,7 +1,7 @@
 """Quickly write the data directories that three years of use leave behind.
 
-Each batch has one entry: a JSON event of about 1 KB with a key, an author and a topic. An entry
-depends only on its id and on the `OldLog`, so a test can compute what a read must return.
+Each entry is a JSON event of about 1 KB with a key, an author and a topic. An entry depends only on
+its id and on the `OldLog`, so a test can compute what a read must return.
 
     log = OldLog(entries=3000)
     log.write(*(node.data for node in cluster.node.values()))  # a fixed master, before its start
@@ -20,11 +20,14 @@ import random
 import shutil
 import signal
 import uuid
+from bisect import bisect_right
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from hashlib import sha256
+from itertools import accumulate, groupby
+from operator import attrgetter
 from pathlib import Path
 
 from msgspec import structs
@@ -45,6 +48,10 @@ from tests.support.cluster import Node
 
 ACTIONS = ("login", "view", "update", "pay")
 AUTHORS = ("shop", "billing", "support")
+
+_CLIENTS_BY_HOUR = (*[1] * 6, 2, 4, 8, 16, 32, 32, 32, 64, 64, 32, 32, 16, 8, 4, 2, 2, 1, 1)
+_BATCHES_PER_HOUR = 14
+"""This gives a day about 2,700 entries, as a log of three million has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +80,8 @@ class OldLog:
             gives the segments of a node with default settings.
         end: The time of the last entry. The entries are spread evenly over the `age` before it.
         first_id: The log was trimmed to this id, which must be the first one of a segment.
+        is_busy: Concurrent clients share batches of up to 64 entries, in a daily cycle of quiet and
+            busy hours. Otherwise each batch has one entry.
     """
 
     entries: int = 6000
@@ -80,6 +89,7 @@ class OldLog:
     users: int = 1500
     epochs: int = 5
     first_id: int = 1
+    is_busy: bool = False
     age: timedelta = timedelta(days=3 * 365)
     end: datetime = field(default_factory=lambda: datetime.now(UTC) - timedelta(hours=1))
 
@@ -90,7 +100,7 @@ class OldLog:
         digest = sha256(b"%d" % entry_id).digest()
         user = int.from_bytes(digest[:4]) % self.users
         order = entry_id // 6 * 0x9E3779B97F4A7C15 % 2**64  # Names do not sort by age.
-        time = self.end - self.age * (1 - entry_id / self.entries)
+        time = self.end - self.age * (1 - self.batch_ids(entry_id)[-1] / self.entries)
         return OldEntry(
             id=entry_id,
             message=(
@@ -104,6 +114,24 @@ class OldLog:
             time=time.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             user=user,
         )
+
+    def batch_ids(self, entry_id: int) -> range:
+        """Return the ids of the batch that contains an entry."""
+        if not self.is_busy:
+            return range(entry_id, entry_id + 1)
+        bounds = _batch_bounds_of_a_day()
+        position = (entry_id - 1) % bounds[-1]
+        first_of_day = entry_id - position
+        index = bisect_right(bounds, position)
+        stop = min(first_of_day + bounds[index], self.entries + 1)
+        return range(first_of_day + bounds[index - 1], stop)
+
+    def _batches(self) -> Iterator[list[OldEntry]]:
+        next_id = 1
+        while next_id <= self.entries:
+            ids = self.batch_ids(next_id)
+            yield list(map(self.entry, ids))
+            next_id = ids.stop
 
     def install(self, nodes: Collection[Node]) -> None:
         """Restart the running nodes of a cluster on this log, without waiting until they are ready.
@@ -160,14 +188,14 @@ class OldLog:
         entries_per_segment = -(-self.entries // self.segments)
         head, first, data = Head(0, 0, format1.GENESIS_HASH), 1, bytearray()
 
-        def append(entry: OldEntry, epoch: int, line: bytes, fields: str) -> Head:
+        def append(entry: OldEntry, epoch: int, lines: bytes, fields: str) -> Head:
             header = b""
             if not data:
                 inherited = f',"topics_from":1,"consumers":{{}}{must}' if first > 1 else ""
                 header = format1.header(log_id=log_id, first=first, prev=head.hash, rest=inherited)
-            last = entry.id if line else head.last_id
+            last = head.last_id + lines.count(b"\n")
             batch = format1.batch(
-                header + line,
+                header + lines,
                 first=entry.id,
                 last=last,
                 prev=head.hash,
@@ -179,24 +207,45 @@ class OldLog:
             data.extend(batch.payload)
             return Head(epoch, last, batch.hash)
 
-        for entry in self:
+        for batch in self._batches():
+            entry, last_id = batch[0], batch[-1].id
             epoch = 1 + (entry.id - 1) * self.epochs // self.entries
             if epoch > head.epoch:
                 head = append(entry, epoch, b"", must if entry.id == 1 else "")
-            is_last = entry.id == self.entries
+            is_last = last_id == self.entries
             if is_last and self.first_id > 1:
                 head = append(entry, epoch, b"", _trim_record(members, self.first_id))
-            is_full = entry.id % entries_per_segment == 0 or len(data) >= SEGMENT_BYTES_MAX
-            fields = (
-                f',"salt":"{head.hash[:16].hex()}","by":"{entry.by}"'
-                f',"keys":{{"{entry.id}":"{entry.key}"}},"topics":{{"{entry.topic}":[{entry.id}]}}'
-            )
+            has_its_share = last_id // entries_per_segment > head.last_id // entries_per_segment
+            is_full = has_its_share or len(data) >= SEGMENT_BYTES_MAX
+            fields = f',"salt":"{head.hash[:16].hex()}"{_metadata_fields(batch)}'
             seal = ',"seal":true' if is_full and not is_last else ""
-            line = format1.entries(entry.id, entry.message.replace('"', '\\"'))
-            head = append(entry, epoch, line, fields + seal)
+            lines = format1.entries(entry.id, *(one.message.replace('"', '\\"') for one in batch))
+            head = append(entry, epoch, lines, fields + seal)
             if is_full or is_last:
                 yield DurableMark(head, first, len(data)), data
-                first, data = entry.id + 1, bytearray()
+                first, data = last_id + 1, bytearray()
+
+
+@cache
+def _batch_bounds_of_a_day() -> tuple[int, ...]:
+    """Return the number of entries before each batch, and then their total."""
+    rng = random.Random(1)
+    sizes = [
+        rng.randint(1, clients) for clients in _CLIENTS_BY_HOUR for _ in range(_BATCHES_PER_HOUR)
+    ]
+    return tuple(accumulate(sizes, initial=0))
+
+
+def _metadata_fields(batch: Sequence[OldEntry]) -> str:
+    """Return the trailer's fields for the authors, keys and topics."""
+    runs = [[next(entries).id, name] for name, entries in groupby(batch, attrgetter("by"))]
+    authors = _compact(runs) if len(runs) > 1 else f'"{batch[0].by}"'
+    keys = ",".join(f'"{entry.id}":"{entry.key}"' for entry in batch)
+    ids_by_topic: dict[str, list[str]] = {}
+    for entry in batch:
+        ids_by_topic.setdefault(entry.topic, []).append(str(entry.id))
+    topics = ",".join(f'"{name}":[{",".join(ids)}]' for name, ids in sorted(ids_by_topic.items()))
+    return f',"by":{authors},"keys":{{{keys}}},"topics":{{{topics}}}'
 
 
 @cache
