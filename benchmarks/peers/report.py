@@ -135,7 +135,8 @@ def library_report(samples: LibrarySamples, seconds: float, conditions: Conditio
     header = ["Client", "Tasks", "Appends/s", "p50, ms", "Client CPU per append, µs"]
     table = markdown_table([*header, "`combine_appends` ÷ this rate (range)"], rows)
     introduction = _describe(conditions, f"of {seconds:g} s")
-    return Report("libraries", None, _paragraphs(introduction, *_warnings(conditions), table))
+    details = _paragraphs(introduction, *_warnings(conditions), table)
+    return Report("libraries", None, details, METHODS_PAGE)
 
 
 # --- single appends on a slow disk ----------------------------------------------------------------
