@@ -17,11 +17,12 @@ _AMOUNT: Final = re.compile(
     (?P<before> [^\d,]{0,12}+ )
     (?P<number>
       (?P<grouped>
-          (?!0) \d{1,3}+ (?P<separator> [\s.,'\u2019_\u066c] ) \d{3} (?: (?P=separator) \d{3} )*+
+          (?!0) \d{1,3}+ (?P<separator> [\s.,'\u2019_\u066c\uff0c] )
+          \d{3} (?: (?P=separator) \d{3} )*+
         | (?!0) \d\d?+ (?: ,\d\d )+ ,\d{3}  # India
         | (?!0) \d{1,4}+ (?: ,\d{4} ){2,}+  # China
         )? (?(grouped) | \d++ )
-      (?P<fraction> (?! (?P=separator) ) [.,\u066b] (?: \d++ | [-\u2013]++ ) )?
+      (?P<fraction> (?! (?P=separator) ) [.,\u066b\uff0e] (?: \d++ | [-\u2013]++ ) )?
     )
     (?P<after> \D{0,12}+ )
     """,
