@@ -13,6 +13,7 @@ import pytest
 import sqlalchemy
 from pydantic import Field, PlainSerializer, SecretStr, TypeAdapter, WrapSerializer
 from pydantic.dataclasses import dataclass
+from pydantic_core import core_schema
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from typing_extensions import TypeAliasType, TypedDict
 
@@ -79,6 +80,18 @@ def with_field(annotation, value):
     return dataclass(kind)("ann", value)
 
 
+def with_own_schema(annotation, value):
+    def build_schema(cls, source, handler):
+        schema = handler(source)
+        return core_schema.json_or_python_schema(schema, schema)
+
+    members = {
+        "__annotations__": {"card": annotation},
+        "__get_pydantic_core_schema__": classmethod(build_schema),
+    }
+    return dataclass(type("Event", (), members))(value)
+
+
 HIDING = {
     "exclude": Signup("ann", CARD),
     "annotated exclude": with_field(Excluded, CARD),
@@ -95,6 +108,7 @@ HIDING = {
     "pydantic dataclass": with_field(Signup, Signup("bob", CARD)),
     "untyped": with_field(Any, Signup("bob", CARD)),
     "recursive": Recursive(CARD, Recursive(CARD)),
+    "own schema": with_own_schema(Masked, CARD),
 }
 
 
@@ -147,6 +161,11 @@ def test_fields_without_a_declaration_are_stored_as_in_a_plain_dataclass(has_exc
     )
 
 
+def test_own_schema_without_a_declaration_is_stored_as_a_plain_dataclass():
+    event = with_own_schema(datetime, datetime(2026, 1, 2, tzinfo=UTC))
+    assert message_to_text(event) == '{"card":"2026-01-02T00:00:00+00:00"}'
+
+
 def test_struct_is_refused_only_if_msgspec_would_reveal_a_hidden_field():
     class Model(pydantic.BaseModel):
         signup: Signup
@@ -187,9 +206,28 @@ class Invoice(Base):
         return {"id": self.id}
 
 
-class Audited(pydantic.BaseModel):
+class Audited(pydantic.BaseModel, extra="allow"):
     rows: list[Any] = []
     source: Any = Field(default=None, exclude=True)
+
+
+@dataclass
+class AuditedDataclass:
+    row: Any = Field(default=None, exclude_if=lambda row: row is None)
+    source: Any = Field(default=None, exclude=True)
+
+    @pydantic.field_serializer("row")
+    def dump_row(self, row):
+        return row.model_dump(mode="json")
+
+
+@dataclass
+class Flattened:
+    row: Any
+
+    @pydantic.model_serializer
+    def dump_row(self):
+        return self.row.model_dump(mode="json")
 
 
 @pytest.fixture
@@ -210,8 +248,15 @@ def commit_refund(session):
 
 @pytest.mark.parametrize(
     "wrap",
-    [lambda row: row, lambda row: {"row": row}, lambda row: Audited(rows=[row]), Envelope],
-    ids=["alone", "dict", "model", "struct"],
+    [
+        pytest.param(lambda row: row, id="alone"),
+        pytest.param(lambda row: {"row": row}, id="dict"),
+        pytest.param(lambda row: Audited(rows=[row]), id="model"),
+        pytest.param(lambda row: Audited(refund=row), id="extra field"),
+        pytest.param(Envelope, id="struct"),
+        pytest.param(AuditedDataclass, id="field serializer"),
+        pytest.param(Flattened, id="model serializer"),
+    ],
 )
 @pytest.mark.parametrize("is_changed", [False, True])
 def test_committed_row_is_refused_without_a_query(session, wrap, is_changed):
@@ -247,6 +292,7 @@ def test_row_that_was_never_saved_is_stored():
 
 def test_committed_row_in_an_excluded_field_is_no_obstacle(session):
     assert message_to_text(Audited(source=commit_refund(session))) == '{"rows":[]}'
+    assert message_to_text(AuditedDataclass(source=commit_refund(session))) == "{}"
 
 
 def test_model_with_a_cycle_that_its_serializer_breaks_is_stored():

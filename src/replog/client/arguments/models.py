@@ -40,6 +40,7 @@ def dump_dataclass(value: _Instance) -> object:
     kind: _Instance = type(value)
     declarations = _find_declarations(kind)
     if declarations.has_model_serializer:
+        refuse_expired_rows(value)
         return kind.__pydantic_serializer__.to_python(value, mode="json", by_alias=False)
     fields = {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
     if declared := declarations.field_names:
@@ -48,19 +49,21 @@ def dump_dataclass(value: _Instance) -> object:
         )
         for name in declared.difference(dumped):
             fields.pop(name, None)
+        refuse_expired_rows([fields.get(name) for name in dumped])
         fields.update(dumped)
     return fields
 
 
-def refuse_expired_rows(model: object) -> None:
-    """Raise `ValueError` if a Pydantic model is or contains an expired SQLModel row.
+def refuse_expired_rows(value: object) -> None:
+    """Raise `ValueError` if a value that Pydantic dumps is or contains an expired SQLModel row.
 
     Pydantic dumps such a row as `{}`. Reloading the row here would flush the caller's session, and
     could read another writer's change.
     """
-    for row in _find_nested(model, _is_mapped):
+    for row in _find_nested(value, _is_mapped):
         if not _is_pydantic_model(type(row)):
             continue  # Other rows are read by their attributes, so they lose nothing.
+        # This is `sqlalchemy.inspect(row)` without an import ("ORM Internals" in the manual).
         get_state = row.__mapper__.class_manager.state_getter()
         if get_state(row).expired:
             raise ValueError(
@@ -123,7 +126,8 @@ def _choose_reader(kind: _Instance) -> Callable[[_Instance], Iterable[object]]:
         return msgspec.structs.astuple
     if hasattr(kind, "model_fields_set"):
         names = [name for name, field in kind.model_fields.items() if not field.exclude]
-        return lambda model: map(vars(model).get, names)  # A deprecated attribute would warn.
+        # `getattr` would warn of a deprecated field.
+        return lambda model: [*map(vars(model).get, names), getattr(model, "model_extra", None)]
     if dataclasses.is_dataclass(kind):
         names = [field.name for field in dataclasses.fields(kind)]
     else:
@@ -136,36 +140,42 @@ def _find_declarations(kind: _Instance) -> _Declarations:
     """Read the declarations from the schema, where aliases and nested types are resolved."""
     if not dataclasses.is_dataclass(kind):
         return _Declarations()
-    schema = getattr(kind, "__pydantic_core_schema__", None)
-    if schema is None:
+    root = getattr(kind, "__pydantic_core_schema__", None)
+    if root is None:
         return _Declarations()
-    definitions = {part["ref"]: part for part in schema.get("definitions", ())}
+    definitions = {part["ref"]: part for part in root.get("definitions", ())}
+    schema = root
     while schema["type"] != "dataclass-args":  # Validators and references wrap the fields.
         if _is_declared(schema):
             return _Declarations(has_model_serializer=True)
         schema = schema.get("schema") or definitions.get(schema.get("schema_ref"))
         if schema is None:  # The class builds its own schema, so only Pydantic can follow it.
-            return _Declarations(has_model_serializer=True)
+            is_declared = _has_declaration(dict(root), definitions, owner=kind)
+            return _Declarations(has_model_serializer=is_declared)
     declared = [field for field in schema["fields"] if _has_declaration(field, dict(definitions))]
     return _Declarations(frozenset(field["name"] for field in declared))
 
 
-def _has_declaration(schema: object, unvisited: dict[str, _Schema]) -> bool:
-    """Search a part of a schema. Each definition that it refers to is removed from `unvisited`."""
+def _has_declaration(schema: object, unvisited: dict[str, _Schema], owner: object = None) -> bool:
+    """Search a part of a schema. Each definition that it refers to is removed from `unvisited`.
+
+    The search enters no model or Pydantic dataclass other than `owner`.
+    """
     if isinstance(schema, list | tuple):
-        return any(_has_declaration(part, unvisited) for part in schema)
+        return any(_has_declaration(part, unvisited, owner) for part in schema)
     if not isinstance(schema, dict):
         return False
     if not isinstance(schema.get("type"), str):  # the fields of a TypedDict, or a union's choices
-        return _has_declaration(list(schema.values()), unvisited)
+        return _has_declaration(list(schema.values()), unvisited, owner)
     if _is_declared(schema):
         return True
-    if hasattr(schema.get("cls"), "__pydantic_core_schema__"):
+    kind = schema.get("cls")
+    if kind is not owner and hasattr(kind, "__pydantic_core_schema__"):
         return False  # A nested model or Pydantic dataclass is dumped by its own declarations.
     if schema["type"] == "definition-ref":
-        return _has_declaration(unvisited.pop(schema["schema_ref"], None), unvisited)
+        return _has_declaration(unvisited.pop(schema["schema_ref"], None), unvisited, owner)
     parts = [part for key, part in schema.items() if key not in {"default", "metadata"}]
-    return _has_declaration(parts, unvisited)
+    return _has_declaration(parts, unvisited, owner)
 
 
 def _is_declared(schema: _Schema) -> bool:
