@@ -58,10 +58,11 @@ def test_inexact_output_is_refused_with_advice_for_its_client(read, advice, outp
 
 
 @pytest.mark.parametrize("row", ['{"id": 1}', '{"id": 1, "who": "ann"}'])
-def test_column_name_above_json_gets_advice(read, row):
+@pytest.mark.parametrize("column", ["event", "?column?"])
+def test_column_name_above_json_gets_advice(read, column, row):
     for name in ("rows", "rows.json"):
         with pytest.raises(InputError, match="mysql -N"):
-            read(f"event\n{row}\n", name)
+            read(f"{column}\n{row}\n", name)
 
 
 def test_prose_without_a_header_gets_advice_if_a_client_would_use_its_delimiter(read):

@@ -24,7 +24,7 @@ _DISPLAY_LAYOUTS: Final = {
 """The clients that print a layout, by the pattern of its first lines."""
 ROW_COUNT: Final = re.compile(r"\((\d{1,18}) row(?:s|\(s\))?( affected)?\)")
 """The last line of psql or, with the second group, of sqlcmd."""
-NAME_ABOVE_JSON: Final = re.compile(r"[^\W\d][^\n{\[]*\n(?:-+\s*\n)?[{\[]")
+NAME_ABOVE_JSON: Final = re.compile(r"(?:[^\W\d]|\?column\?)[^\n{\[]*\n(?:-+\s*\n)?[{\[]")
 """The start of a result whose only column holds JSON."""
 
 SQLCMD_JSON_ADVICE: Final = (
