@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
+from collections.abc import Iterable
 from typing import Final
 
 from replog.storage.search.field_conditions import parse_number
@@ -55,13 +56,14 @@ def is_formatted_amount(text: str) -> bool:
     return not unit or (bool(_SHORT_WORD.fullmatch(unit)) and (is_formatted or has_cents))
 
 
-def may_have_formatted_amount(cells: str) -> bool:
-    """Test many cells at once, which is much faster than a test of each. NULs separate them."""
-    encoded = cells.encode() + b"\0"
+def may_have_formatted_amount(rows: Iterable[str]) -> bool:
+    """Test many rows at once, which is much faster than a test of each. NULs separate cells."""
+    encoded = "\0\0".join(rows).encode() + b"\0"
     if _has_only_plain_numbers(encoded):
         return False
-    # The cells of a table have few shapes, such as 999.99.
-    shapes = set(encoded.translate(_TO_SHAPE).decode().split("\0"))
+    # The rows of a table have few shapes, and its cells have even fewer, such as 999.99.
+    row_shapes = set(encoded.translate(_TO_SHAPE).split(b"\0\0"))
+    shapes = set(b"\0".join(row_shapes).decode().split("\0"))
     return any(map(is_formatted_amount, filter(_AMOUNT.fullmatch, shapes)))
 
 

@@ -88,8 +88,10 @@ class RowEncoder:
 
     def encode(self, cells: Sequence[str]) -> bytes:
         fields = self._to_fields(cells)
+        if not self._nested:
+            return msgspec.json.encode(fields)
         nested = {name: _nest(fields[name]) for name in self._nested if name in fields}
-        return msgspec.json.encode(fields | nested if nested else fields)
+        return msgspec.json.encode(fields | nested)
 
     def encode_variants(self, cells: Sequence[str]) -> Iterator[bytes]:
         """Yield the messages that the row can become, with each JSON cell nested or as text."""
