@@ -209,7 +209,10 @@ groups:
             the notary's directory and a backup of the log as evidence, and investigate. See
             docs/operations/troubleshooting.md#the-notary-exits-or-stops-signing. The alert
             continues for a day after the notary exits. After a planned erasure or restore, silence
-            the alert for that time, and follow docs/operations/notary.md#after-a-loss-of-entries.
+            the alert for that time. After an erasure, the notary keeps its key, and accepts the
+            agreed ids as in step 8 of docs/operations/erase.md#restart. Only if a restore or a
+            take-over has lost signed entries, follow
+            docs/operations/notary.md#after-a-loss-of-entries.
 
       - alert: ReplogNotarySilent
         expr: up{job="notary"} == 0 or replog_notary_up == 0
