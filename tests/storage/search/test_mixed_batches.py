@@ -174,8 +174,8 @@ def test_searches_find_a_value_whose_escape_is_the_only_one_in_the_log(character
 def test_search_for_text_finds_an_escape_in_json_within_a_string(character, backslash):
     _, log = new_log()
     escape = unicode_escape(character).replace("\\", backslash)
-    append(log, f'{{"v":"[\\"xyz{escape}\\"]"}}')
-    matches, _ = scan(log.segment_set, 1, 1, SearchFilter(contains=f"xyz{character}"))
+    append(log, f'{{"v":"[\\"{character}{escape}\\"]"}}')
+    matches, _ = scan(log.segment_set, 1, 1, SearchFilter(contains=2 * character))
     assert list(matches.ids) == [1]
 
 
@@ -200,6 +200,13 @@ def test_short_read_is_right_or_declines_after_a_flipped_bit(seed):
         assert parse(lines) == sample.at(ids[:count]), (ids, offset, bit)
         outcomes.add(count > 0)
     assert outcomes == {False, True}
+
+
+@pytest.mark.parametrize(("first", "last"), [(1, 4), (2, 4), (2, 3)])
+def test_scan_returns_each_match_of_a_batch_once_in_order_and_within_its_range(first, last):
+    _, log = new_log()
+    append(log, '{"v":"\\u0061"}', '{"v":"a","w":"\\u0061"}', '{"v":"\\u0061"}', '{"v":"a"}')
+    assert search_ids(log, equal_to("a"), first, last) == list(range(first, last + 1))
 
 
 def test_scan_returns_the_matches_before_a_flipped_bit_and_then_fails():
