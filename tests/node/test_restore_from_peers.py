@@ -440,3 +440,27 @@ async def test_restore_refuses_a_take_over_that_replaced_entries_of_unknown_comm
     await commit_batches(nodes, "ahead", *other_log, epoch=epoch)
 
     await refusal_of(nodes, "behind", str(tmp_path / "restored"), force=force)
+
+
+async def test_restore_names_an_unreachable_member_when_it_advises_force(nodes, tmp_path):
+    """Only "stopped" has entry 3, so the advice alone would lose that entry."""
+    commit = partial(commit_batches, nodes, secondaries=("behind", "ahead", "stopped"))
+    shared = batch_on_link(GENESIS, "shared")
+    await commit("behind", shared, batch_on_link(shared.head, "never committed"), committed_id=1)
+    epoch = LINK_EPOCH + TAKE_OVER_EPOCH_STEP
+    later_batch = partial(batch, link_epoch=epoch)
+    log = [later_batch(GENESIS, "shared"), later_batch(shared.head, "other", epoch=epoch)]
+    newest = later_batch(log[-1].head, "paid", epoch=epoch)
+    await commit("ahead", *log, epoch=epoch)
+    await commit("stopped", *log, newest, epoch=epoch)
+    await nodes.stop("stopped")
+    target = str(tmp_path / "restored")
+
+    message = await refusal_of(nodes, "behind", target, force=False)
+    assert f"first start {nodes.url('stopped')}" in message
+    surveys = []
+    await restore(nodes.url("ahead"), str(tmp_path / "short"), force=True, surveyed=surveys.append)
+    assert surveys[0].ignored_urls == (nodes.url("behind"), nodes.url("stopped"))
+
+    await nodes.secondary("stopped")
+    assert await restore(nodes.url("ahead"), target, force=True) == newest.head
