@@ -88,6 +88,28 @@ def test_full_secondary_follows_a_new_master_and_forwards_appends(tmp_path):
         cluster.wait_ready(S1)
 
 
+def test_full_secondary_reports_its_lag_and_refuses_reads_that_must_be_fresh(tmp_path):
+    require(MOUNTS)
+    with (
+        small_disk(tmp_path / S1, size="2m"),
+        ProcessCluster(tmp_path, failover=True) as cluster,
+    ):
+        cluster.start_all().wait_voting()
+        with replog.Client(cluster.urls) as writer:
+            for _ in range(150):  # These 3 MB cannot fit on S1, even in its reserve.
+                last_id = writer.append(MESSAGE).id
+
+        def lag_s():
+            return float(cluster.request(S1, "GET", "/logs?last=1").headers["Log-Lag"])
+
+        wait_until(lambda: lag_s() > 1, "S1 reports its lag", explain=cluster.explain)
+        for query in ("level=master", "max_lag_ms=1000"):
+            response = cluster.request(S1, "GET", f"/logs?last=1&timeout=0.2&{query}")
+            assert response.status_code == 503, response.text
+        with replog.Client(cluster.urls) as reader:
+            assert [entry.id for entry in reader.read(last=1, level="master")] == [last_id]
+
+
 def test_awaited_consumer_ends_the_outage_of_a_restarted_full_cluster(tmp_path):
     require(MOUNTS)
     options = ["--keep-bytes", "100KB", "--keep-for", "mailer"]
