@@ -95,6 +95,7 @@ def test_full_secondary_reports_its_lag_and_refuses_reads_that_must_be_fresh(tmp
         ProcessCluster(tmp_path, failover=True) as cluster,
     ):
         cluster.start_all().wait_voting()
+        cluster.wait_ready(S1, "/readyz?caught_up=1")  # S1 reports no lag before that.
         with replog.Client(cluster.urls) as writer:
             for _ in range(150):  # These 3 MB cannot fit on S1, even in its reserve.
                 last_id = writer.append(MESSAGE).id
@@ -106,8 +107,9 @@ def test_full_secondary_reports_its_lag_and_refuses_reads_that_must_be_fresh(tmp
         for query in ("level=master", "max_lag_ms=1000"):
             response = cluster.request(S1, "GET", f"/logs?last=1&timeout=0.2&{query}")
             assert response.status_code == 503, response.text
-        with replog.Client(cluster.urls) as reader:
-            assert [entry.id for entry in reader.read(last=1, level="master")] == [last_id]
+        for _ in range(20):  # Each client starts at a random node.
+            with replog.Client(cluster.urls) as reader:
+                assert [entry.id for entry in reader.read(last=1, level="master")] == [last_id]
 
 
 def test_awaited_consumer_ends_the_outage_of_a_restarted_full_cluster(tmp_path):
