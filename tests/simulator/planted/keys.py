@@ -71,7 +71,8 @@ def trust_the_hash_of_a_key(patch: pytest.MonkeyPatch) -> None:
         candidates: Sequence[Sequence[EntryId]],
         topics: Sequence[str | None] = (),
     ) -> tuple[tuple[EntryId, ...], bool]:
-        return tuple(ids[-1] if ids else NO_ENTRY for ids in candidates), True
+        stored_ids = tuple(ids[-1] if ids else NO_ENTRY for ids in candidates)
+        return stored_ids, any(stored_ids)
 
     patch.setattr(StoredKeys, "confirm", buggy)
 
