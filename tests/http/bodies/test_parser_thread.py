@@ -75,6 +75,9 @@ PARSERS = {
     "ingested value": ingest(MANY_KEYS),
     "ingested array": ingest(SERIES),
     "ingested text": ingest(repeat(b"", b"line\n", b""), "text/plain"),
+    "other charset": ingest(
+        repeat(b"", b"\x81\xfc\n", b""), "text/plain", fields={b"content-type": b";charset=cp1252"}
+    ),
     "ingested empty lines": ingest(repeat(b"", b"\n", b""), "text/plain"),
     "malformed lines": ingest(repeat(b"", b"[1,nan]\n", b"", 20_000), "application/x-ndjson"),
     "GitHub form": ingest(FORM, "", fields={b"x-github-event": b"a"}),
