@@ -194,3 +194,15 @@ def test_warnings_about_options_without_effect_are_bounded(caplog):
     clock.return_value = WARNING_INTERVAL_S
     warnings.check("t", "$.events[*]", None)
     assert len(caplog.messages) == WARNINGS_PER_INTERVAL_MAX + 1
+
+
+@pytest.mark.parametrize("template", ['{"a":%s}', '{"a":[%s]}'], ids=["objects", "arrays"])
+def test_split_follows_ten_levels_and_refuses_eleven(master, template):
+    body = '{"a":[1,2]}'
+    for _ in range(9):
+        body = template % body
+    target = "/ingest/t?split=a" + ".a" * 9
+    problem = master.request("POST", f"{target}.a", (template % body).encode(), JSON).problem()
+    assert (problem["status"], problem["parameter"]) == (400, "split")
+    assert master.request("POST", target, body.encode(), JSON).status == 200
+    assert stored(master) == ["1", "2"]

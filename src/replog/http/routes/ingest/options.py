@@ -13,6 +13,7 @@ from typing import Final
 from replog.http.api_schema import Parameter
 from replog.http.bodies.json_body import quote_for_error
 from replog.http.problems import parameter_error
+from replog.http.routes.ingest.splitting import LEVELS_MAX
 from replog.storage.search.condition_parser import ConditionError, parse_conditions
 
 log = logging.getLogger("replog.http")
@@ -21,7 +22,8 @@ DEDUPE_BY_BODY: Final = "body"
 WARNING_INTERVAL_S: Final = 60.0
 WARNINGS_PER_INTERVAL_MAX: Final = 10
 
-_PATH_PATTERN: Final = r'[^"\\\x00-\x1f]+'
+_KEY_CHARACTER: Final = r'[^."\\\x00-\x1f]'
+_PATH_PATTERN: Final = rf"{_KEY_CHARACTER}*(\.{_KEY_CHARACTER}*){{0,{LEVELS_MAX - 1}}}"
 _HEADER_NAME_PATTERN: Final = r"[0-9A-Za-z!#$%&'*+.^_`|~-]+"
 """RFC 9110, section 5.1."""
 
@@ -55,9 +57,10 @@ SPLIT_PARAMETER: Final = Parameter(
     "split",
     "The path of a JSON array, as in `where`, such as `data.events`. Each element of that array is "
     "stored as one entry, and the other fields of the object are dropped.",
-    {"type": "string", "pattern": f"^{_PATH_PATTERN}$"},
-    lambda text: text if re.fullmatch(_PATH_PATTERN, text) else None,
-    "the path of a JSON field, such as data.events, without quotes or backslashes",
+    {"type": "string", "minLength": 1, "pattern": f"^{_PATH_PATTERN}$"},
+    lambda text: text if text and re.fullmatch(_PATH_PATTERN, text) else None,
+    f"the path of a JSON field, such as data.events, with at most {LEVELS_MAX} levels and without "
+    "quotes or backslashes",
 )
 HEADER_PARAMETER: Final = Parameter(
     "header",

@@ -18,8 +18,11 @@ from replog.http.bodies.json_text import array_elements, object_members
 from replog.http.bodies.parser_thread import checkpoint
 from replog.http.routes.ingest.step_budget import StepBudget
 
-DEPTH_MAX: Final = 10
-"""Each level reads its part of the record again, so an array below this one is not found."""
+LEVELS_MAX: Final = 10
+"""The most keys and indexes in a path. Each level reads its part of the record again."""
+
+_DEPTH_MAX: Final = 2 * LEVELS_MAX
+"""Each key of a path may lead into an array of objects, which is a further step."""
 
 _INDEX_DIGITS_MAX: Final = 9
 
@@ -29,13 +32,13 @@ def split_record(record: bytes, path: str | None, budget: StepBudget) -> Iterabl
     if not record.startswith(b"{"):
         return (record,)
     # kube-apiserver drops the query from its webhook URL, so it cannot ask for `split`.
-    is_list = b'"EventList"' in record and _field_json(record, "kind") == b'"EventList"'
-    if is_list and _field_json(record, "apiVersion").startswith(b'"audit.k8s.io/'):
+    is_list = b'"EventList"' in record and field_json(record, "kind") == b'"EventList"'
+    if is_list and field_json(record, "apiVersion").startswith(b'"audit.k8s.io/'):
         path = "items"
     if path is None:
         return (record,)
     # A key that is the whole path, with its dots, takes precedence over nested keys.
-    if (value := _field_json(record, path)) or "." not in path:
+    if (value := field_json(record, path)) or "." not in path:
         return array_elements(value) if value.startswith(b"[") else (record,)
     return _elements_at(record, f"{path}.", budget, depth=0) or (record,)
 
@@ -48,7 +51,7 @@ def _elements_at(value: bytes, path: str, budget: StepBudget, depth: int) -> Ite
     checkpoint()
     if not path:
         return array_elements(value) if value.startswith(b"[") else None
-    if depth == DEPTH_MAX:
+    if depth == _DEPTH_MAX:
         return None
     budget.count_scan(value)
     if value.startswith(b"{"):
@@ -89,7 +92,7 @@ def _elements_in_array(
     return None
 
 
-def _field_json(record: bytes, name: str) -> bytes:
+def field_json(record: bytes, name: str) -> bytes:
     """Return the JSON text of one field of an object, or empty bytes if the field is missing."""
     checkpoint()
     return bytes(msgspec.structs.astuple(_field_decoder(name).decode(record))[0])
