@@ -206,3 +206,44 @@ def test_split_follows_ten_levels_and_refuses_eleven(master, template):
     assert (problem["status"], problem["parameter"]) == (400, "split")
     assert master.request("POST", target, body.encode(), JSON).status == 200
     assert stored(master) == ["1", "2"]
+
+
+def cloud_event(**fields):
+    return {"specversion": "1.0", "id": "9", "source": "/shop", "type": "paid"} | fields
+
+
+@pytest.mark.parametrize("query", ["", "?header=X-Attempt", "?split=data"])
+@pytest.mark.parametrize("mode", ["cloudevents", "cloudevents-batch"])
+def test_retried_cloud_event_is_stored_once_without_a_header(master, mode, query):
+    def deliver(attempt, topic="t", **fields):
+        event = cloud_event(**{"data": ["cut \ud83d"]} | fields)
+        body = [event, cloud_event(id="last")] if mode == "cloudevents-batch" else event
+        headers = {"Content-Type": f"application/{mode}+json", "X-Attempt": attempt}
+        response = master.request(
+            "POST", f"/ingest/{topic}{query}", json.dumps(body).encode(), headers
+        )
+        return json.loads(response.body)["first"]
+
+    assert deliver("1") == deliver("2") == 1
+    assert len(stored(master)) == (2 if mode == "cloudevents-batch" else 1)
+    others = [
+        deliver("1", id="10"),
+        deliver("1", source="/till"),
+        deliver("1", data=[2]),
+        deliver("1", topic="u"),
+    ]
+    assert len({1, *others}) == 5
+
+
+@pytest.mark.parametrize(
+    ("media_type", "body"),
+    [
+        ("application/json", cloud_event()),
+        ("application/cloudevents+json", {"type": "tick", "data": {"id": "1"}}),
+        ("application/cloudevents+json", cloud_event(id="")),
+        ("application/cloudevents-batch+json", [cloud_event(id=None)]),
+        ("application/cloudevents-batch+json", [7]),
+    ],
+)
+def test_body_without_the_id_of_a_cloud_event_is_never_taken_for_a_retry(master, media_type, body):
+    assert keys(master, "t", {"Content-Type": media_type}, json.dumps(body).encode()) == [None]
