@@ -73,6 +73,22 @@ def test_stalled_body_gets_408_and_nothing_is_stored(master, caplog, sent_bytes)
     assert "The body stopped arriving" in line
 
 
+@pytest.mark.parametrize("sent_bytes", [40, 200, 10_000], ids=["head", "body", "started request"])
+@pytest.mark.parametrize("path", ["/ingest/t", "/ingest/t/v1/logs"])
+def test_stalled_ingestion_gets_503_which_its_sender_retries(master, path, sent_bytes):
+    request = request_bytes("POST", path, b"{}".ljust(20_000), {"Content-Type": "application/json"})
+    refusals = master.app.log_routes.ingest.refusals
+    refused_count = refusals.total()
+    with master.connect() as connection:
+        connection.send(request[:sent_bytes])
+        expire(master, connection, TIMEOUTS.headers_s if sent_bytes == 40 else TIMEOUTS.body_s)
+        response = connection.read_response()
+        assert (response.status, response.headers["retry-after"]) == (503, "1")
+        assert connection.is_closed()
+    assert master.node.append_calls == []
+    assert refusals.total() == refused_count
+
+
 @pytest.mark.parametrize(
     ("chunk_bytes", "status"), [(1, 408), (TIMEOUTS.body_progress_bytes_min, 200)]
 )

@@ -11,7 +11,7 @@ from replog.http.responses import CompleteResponse
 PROTOBUF_MEDIA_TYPE: Final = "application/x-protobuf"
 
 _INVALID_ARGUMENT: Final = 3
-_RPC_CODE_BY_STATUS: Final = {401: 16, 403: 7, 404: 5, 408: 4, 413: 8, 429: 8, 500: 13, 503: 14}
+_RPC_CODE_BY_STATUS: Final = {401: 16, 403: 7, 404: 5, 413: 8, 429: 8, 500: 13, 503: 14}
 """The values of `google.rpc.Code`. Every other status is `_INVALID_ARGUMENT`."""
 
 

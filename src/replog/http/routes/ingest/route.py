@@ -41,7 +41,7 @@ from replog.http.problems import (
     PROBLEMS,
     HttpError,
     ProblemDetails,
-    ProblemType,
+    as_service_unavailable,
     parameter_error,
 )
 from replog.http.request_parser import Headers, RequestHead
@@ -280,7 +280,7 @@ class IngestRoute:
             problem = error.problem
             self._appends.outcomes[problem.kind.name] += 1
             if problem.status == 503:
-                problem = replace(problem, kind=_as_service_unavailable(problem.kind))
+                problem = replace(problem, kind=as_service_unavailable(problem.kind))
             response = problem_response(problem)
         if response.status >= 400:
             fields = dict(scope["headers"])
@@ -523,16 +523,12 @@ def _failure_response(
         # Some records are already stored, and `retryable` would tell the client that none are.
         kind = replace(kind, is_retryable=False)
         detail = f"The first {stored_count} records were stored. The next batch failed: {detail}"
-    return problem_response(ProblemDetails(_as_service_unavailable(kind), detail))
-
-
-def _as_service_unavailable(kind: ProblemType) -> ProblemType:
-    return replace(kind, status=503, retry_after_s=kind.retry_after_s or 1)
+    return problem_response(ProblemDetails(as_service_unavailable(kind), detail))
 
 
 _TRANSIENT_PROBLEMS = (
     *("outcome-unknown", "no-answer", "no-quorum", "superseded", "log-found-elsewhere", "damaged"),
-    *("overloaded", "not-ready", "stopping", "disk-full", "internal-error"),
+    *("overloaded", "not-ready", "stopping", "disk-full", "request-timeout", "internal-error"),
 )
 _ANY_JSON: Schema = {
     "type": ["object", "array", "string", "number", "boolean", "null"],
@@ -572,7 +568,7 @@ INGEST_OPERATION = describe_operation(
             "All records are stored, but not yet on enough nodes. Do not send them again.", Ingested
         ),
         503: describe_problem_response(
-            [_as_service_unavailable(PROBLEMS[name]) for name in _TRANSIENT_PROBLEMS]
+            [as_service_unavailable(PROBLEMS[name]) for name in _TRANSIENT_PROBLEMS]
         ),
     },
 )
