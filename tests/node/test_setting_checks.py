@@ -31,7 +31,7 @@ def warnings(flags, state, *, environment=None, config_path=None):
         ({"keep_for": "backup"}, FIXED, "keep_for", False),
         ({"delay": "1"}, ELECTED, "delay", False),
         ({"write_concern": "4"}, FOLLOWING, "write_concern", True),
-        ({"tls_key": "key.pem"}, UNCONNECTED, "tls_key", True),
+        ({"access_log": "all"}, UNCONNECTED, "access_log", True),
         ({"tls_cert": "cert.pem", "peer_url": "http://a"}, FOLLOWING, "only HTTPS", True),
         ({"tokens": "tokens"}, FIXED | {"is_open": True}, "`open`", False),
         ({}, ELECTED | {"spent_flags": ("take-over",)}, "--take-over", True),

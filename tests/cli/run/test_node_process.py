@@ -2,16 +2,14 @@
 
 import pytest
 
-from replog.cli.run.node_process import _restrict_host_header
+from replog.cli.run.node_process import own_host_names
 from replog.config import load_settings
-from replog.http.auth import Access
 
 
-@pytest.mark.parametrize(
-    ("url", "is_guarded"), [("http://localhost:8000", True), ("http://a.example:8000", False)]
-)
-def test_a_node_in_a_container_is_guarded_if_it_advertises_a_loopback_url(url, is_guarded):
-    flags = {"role": "master", "data_dir": "data", "advertise_url": url}
-    access = Access()
-    _restrict_host_header(access, load_settings(flags=flags, environment={}), is_local=False)
-    assert (access.allowed_hosts is not None) is is_guarded
+@pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0", "A.internal"])
+def test_browsers_are_served_only_under_the_names_of_the_node(host, monkeypatch):
+    monkeypatch.setattr("socket.gethostname", lambda: "Box.lan")
+    urls = {"advertise_url": "http://a.example:8000", "peer_url": "http://a:8000"}
+    flags = {"role": "master", "data_dir": "data", "host": host} | urls
+    names = own_host_names(load_settings(flags=flags, environment={}))
+    assert names == {"localhost", "box.lan", "box.local", "a.example", "a", host.lower()}
