@@ -83,6 +83,13 @@ def test_archived_checkpoint_of_another_history_is_not_used(notary):
     assert open_notary(str(notary.path)).earliest_checkpoint(2, LOG.leaves[2]) == signed
 
 
+def test_export_is_as_private_as_the_log(notary, tmp_path):
+    export(notary, LOG)
+    directory = tmp_path / "export"
+    assert directory.stat().st_mode & 0o027 == 0
+    assert {path.stat().st_mode & 0o137 for path in directory.iterdir()} == {0}
+
+
 def test_export_shows_where_the_log_ends_now(notary, tmp_path):
     notary.sign(FakeLog(first_id=2).append(*"bcde"))
     export(notary, LOG)
