@@ -161,7 +161,7 @@ class DrivenNode:
         worker._enqueue(DrainQueue(drained))
         ends = (drained, worker._thread_exited)
         await within_deadline(asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED))
-        has_read = loop.create_future()  # There is only one reader thread.
+        has_read = loop.create_future()  # There is only one replication thread.
         self.node._threads.submit(loop.call_soon_threadsafe, has_read.set_result, None)
         await within_deadline(has_read)
         if not self.core.events:

@@ -60,9 +60,9 @@ async def reopened_with_a_secondary_behind(nodes):
     return master
 
 
-async def test_entries_from_before_a_restart_are_replicated_from_a_reader_thread(nodes, streamed):
+async def test_entries_from_before_a_restart_are_read_in_a_replication_thread(nodes, streamed):
     await reopened_with_a_secondary_behind(nodes)
-    assert set(streamed) == {"replog-reader"}
+    assert set(streamed) == {"replog-replication"}
 
 
 async def test_a_stream_that_keeps_up_reads_nothing_from_the_disk(nodes, streamed):
