@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from replog import __version__
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.leader.progress import LinkState
@@ -40,6 +41,12 @@ def test_welcome_lists_the_members_by_urls_that_tell_them_apart() -> None:
     assert [peer.url for peer in node.core.leader.replicas.peers] == ["a", "clients"]
     node.deliver(ev.MemberChangeRequested(add_peer_url="d"))
     assert node.connect("d").of(Welcome)[0].member_urls == tuple("bac")
+
+
+def test_welcome_names_the_release() -> None:
+    node = LoneNode().boot()
+    welcomes = node.elect().history.of(Welcome)
+    assert {welcome.release for welcome in welcomes} == {__version__}
 
 
 def test_welcome_without_a_membership_lists_the_configured_nodes() -> None:
