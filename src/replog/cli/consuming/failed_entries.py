@@ -1,23 +1,15 @@
-"""Describes a consumer's failed entries and those that wait for them, with what to do."""
+"""Describes a consumer's failed entries and those that wait for them."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Protocol
 
-import replog
 from replog.cli.nodes.node_client import NodeClient
 from replog.cli.nodes.node_reports import ClusterReport
 from replog.cli.output import CommandError, format_count
 from replog.text import printable
-
-
-class Suggest(Protocol):
-    """Formats a command, like `NodeClient.suggest`."""
-
-    def __call__(self, name: str, *arguments: object, **options: object) -> str: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +44,6 @@ class FailedGroup:
         return f"{name} {state}, with {waiting} waiting behind it"
 
 
-def is_running(consumer: replog.Consumer) -> bool:
-    return bool(consumer.holder) and not consumer.is_silent
-
-
 def describe_error(error: str | None) -> str:
     return printable(error or "") or "no error is shown"
 
@@ -72,11 +60,6 @@ def find_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
 
 def find_held_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
     return [group for group in find_groups(failed) if group.is_held]
-
-
-def _rank_groups(failed: Mapping[int, str]) -> list[FailedGroup]:
-    """Return the held groups and then the others, each with the oldest first."""
-    return sorted(find_groups(failed), key=lambda group: not group.is_held)
 
 
 def describe_counts(failed: Mapping[int, str]) -> str:
@@ -96,11 +79,11 @@ def describe_counts(failed: Mapping[int, str]) -> str:
 def describe_failed_entries(
     node: NodeClient | None, failed: Mapping[int, str], count_max: int
 ) -> list[str]:
-    """Describe up to `count_max` groups, and count the others.
+    """Describe up to `count_max` groups, the held ones first, and count the others.
 
     Each group's topic costs a request to `node`. Without a node, the topics are left out.
     """
-    groups = _rank_groups(failed)
+    groups = sorted(find_groups(failed), key=lambda group: not group.is_held)
     lines = []
     for group in groups[:count_max]:
         topic = _fetch_topic(node, group) if node else None
@@ -119,59 +102,3 @@ def _fetch_topic(node: NodeClient, group: FailedGroup) -> str | None:
         entries = (entry for row in view.nodes for entry in row.entries or ())
         return next((entry.topic for entry in entries if entry.id == entry_id), None)
     return None
-
-
-def is_list_full(failed: Mapping[int, str]) -> bool:
-    from replog.core.consumers import FAILED_ENTRIES_MAX
-
-    return len(failed) >= FAILED_ENTRIES_MAX
-
-
-def describe_full_list(name: str, stuck_id: int | None) -> str:
-    from replog.core.consumers import FAILED_ENTRIES_MAX
-
-    effect = f"entry {stuck_id} blocks"
-    if stuck_id is None:
-        effect = "the next entry that fails or waits can block"
-    return (
-        f"the list of failed entries of {name} is full ({FAILED_ENTRIES_MAX} entries), so "
-        f"{effect} the consumer"
-    )
-
-
-def advise_on_full_list(suggest: Suggest, name: str, failed: Mapping[int, str]) -> str:
-    """Say how to free the list. The commands name an entry that has failed, and not only waited."""
-    groups = [group for group in find_groups(failed) if group.has_failed]
-    if not groups:
-        return "run the consumer with --order-per-topic, which delivers the waiting entries"
-    largest = max(groups, key=lambda group: len(group.waiting_ids))
-    return f"to free the list, fix the cause. {_offer_actions(suggest, name, failed, largest)}"
-
-
-def advise_on_failed_entries(suggest: Suggest, consumer: replog.Consumer) -> str:
-    """Say what to do about the first entry that `describe_failed_entries` names."""
-    group = _rank_groups(consumer.failed)[0]
-    actions = _offer_actions(suggest, consumer.name, consumer.failed, group)
-    if not group.is_held:  # The list does not show whether the consumer has the option.
-        return (
-            "fix the cause. The consumer retries when it next starts, or with --order-per-topic by "
-            f"itself. {actions}"
-        )
-    start = "start the consumer with --order-per-topic"
-    if not group.has_failed:
-        return "the consumer attempts it by itself" if is_running(consumer) else start
-    remedy = "; the consumer retries by itself" if is_running(consumer) else f", and {start}"
-    return f"fix the cause{remedy}. {actions}"
-
-
-def _offer_actions(
-    suggest: Suggest, name: str, failed: Mapping[int, str], group: FailedGroup
-) -> str:
-    retry = suggest("consumers", "retry", name, str(group.first_id))
-    dismiss = suggest("consumers", "dismiss", name, str(group.first_id))
-    text = f"To retry entry {group.first_id} now: `{retry}`. To give it up: `{dismiss}`"
-    if group.waiting_ids:
-        text += ". The entries behind it then follow, unless you add --with-waiting"
-    if len(failed) > len(group.ids):
-        text += ". For the whole list, replace the id with --all"
-    return text
