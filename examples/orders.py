@@ -57,7 +57,7 @@ class Stock:
 def load_order(client: Client, topic: str) -> Order:
     """Replay an order's events, and ignore the invalid ones."""
     order = Order()
-    for entry in client.read(topic=topic, level="master"):
+    for entry in client.read(topic=topic):
         if order.allows(entry.message):
             order.state = entry.message
         order.last_id = entry.id
@@ -67,7 +67,7 @@ def load_order(client: Client, topic: str) -> Order:
 def load_stock(client: Client, product: str) -> Stock:
     """Replay a product's changes, such as +5 and -1, and its snapshots, such as =3."""
     stock = Stock()
-    for entry in client.read(topic=product, level="master"):
+    for entry in client.read(topic=product):
         if entry.message.startswith("="):
             stock.count = int(entry.message.removeprefix("="))
         else:
@@ -79,7 +79,7 @@ def load_stock(client: Client, product: str) -> Stock:
 def require_whole_history(client: Client, topic: str) -> None:
     """Exit if the log was trimmed, because an old order may then look new."""
     try:
-        list(client.read(topic=topic, after=0, level="master"))
+        list(client.read(topic=topic, after=0))
     except TrimmedError:
         sys.exit(f"the log has been trimmed, so {topic} may have earlier events")
 

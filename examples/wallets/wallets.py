@@ -93,7 +93,7 @@ async def load(log: AsyncClient, topic: str) -> Wallet:
     replayed = 0
     async for snapshot in log.read(topic=f"snapshot/{topic}", last=1):
         wallet = Wallet.model_validate_json(snapshot.message)
-    async for entry in log.read(topic=topic, after=wallet.last_id, level="master"):
+    async for entry in log.read(topic=topic, after=wallet.last_id):
         wallet.cents += Event.model_validate_json(entry.message).added_cents
         wallet.last_id = entry.id
         replayed += 1
@@ -103,7 +103,7 @@ async def load(log: AsyncClient, topic: str) -> Wallet:
 
 
 async def find(log: AsyncClient, topic: str, **fields: str) -> Entry | None:
-    return await anext(log.read(topic=topic, where=fields, after=0, level="master"), None)
+    return await anext(log.read(topic=topic, where=fields, after=0), None)
 
 
 async def execute(log: AsyncClient, topic: str, event: Event) -> int:
@@ -210,7 +210,7 @@ def store(db: sqlite3.Connection, entries: list[Entry], after: str) -> str:
 async def catch_up(log: AsyncClient, db: sqlite3.Connection) -> None:
     after = checkpoint(db)
     page: list[Entry] = []
-    async for entry in log.read(topic="wallet/*", after=after, level="master"):
+    async for entry in log.read(topic="wallet/*", after=after):
         page.append(entry)
         if len(page) == EVENTS_PER_TRANSACTION:
             after = store(db, page, after)

@@ -273,7 +273,7 @@ def test_a_client_reads_what_it_wrote_at_a_node_that_is_behind(harness):
     harness.cluster.behind[B] = 1
     with harness.client(B, A, reads_at=B) as client:
         client.append("m1")
-        assert list(client.read(timeout=0)) == entries(1)
+        assert list(client.read(level="committed", details=False, timeout=0)) == entries(1)
         assert client.get(1, timeout=0) == Entry(1, "m1")
     assert harness.cluster.request_lines()[4:6] == [
         "GET b/logs?limit=100&min_id=1&timeout=0.0",

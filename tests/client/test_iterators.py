@@ -138,7 +138,7 @@ def test_list_of_topics_does_not_continue_at_a_node_that_lags(harness):
         next(topics)
         harness.cluster.always[A], harness.cluster.behind[B] = refuse, 1
         list(topics)
-    assert harness.cluster.request_lines()[-1] == "GET c/topics?after=b"
+    assert harness.cluster.request_lines()[-1].startswith("GET c/topics?after=b&min_id=3&")
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")

@@ -232,7 +232,7 @@ def test_failure_does_not_extend_the_timeout_of_wait_for():
 def test_fresh_read_sends_the_remaining_timeout():
     stepper = Stepper()
     operation = stepper.calls.get(7, min_id=7, timeout=5, max_lag=0.25, level="master")
-    query = "min_id=7&max_lag_ms=250&level=master&timeout="
+    query = "with=all&min_id=7&max_lag_ms=250&level=master&timeout="
     assert sent(step(operation)).request.path == f"/logs/7?{query}5.0"
     stepper.now = 3.0
     assert isinstance(step(operation, BEHIND), Pause)
@@ -247,11 +247,13 @@ def test_fresh_read_sends_the_remaining_timeout():
     [
         (0.25, None, "max_lag_ms=250&timeout=0.5"),
         (None, "master", "level=master&timeout=0.5"),
+        (None, "committed", None),
         (None, None, None),
     ],
 )
 def test_every_freshness_option_sends_the_timeout(max_lag, level, query):
-    operation = Stepper().calls.get(7, min_id=0, max_lag=max_lag, level=level, timeout=0.5)
+    calls = Stepper().calls
+    operation = calls.get(7, details=False, min_id=0, max_lag=max_lag, level=level, timeout=0.5)
     assert sent(step(operation)).request.path == (
         "/logs/7" if query is None else f"/logs/7?{query}"
     )
@@ -297,12 +299,12 @@ def test_long_retry_after_from_one_node_does_not_delay_the_others():
     assert step(operation, NodeResponse(B, 503, {"retry-after": "25"}, b"")) == Pause(2.0)
 
 
-@pytest.mark.parametrize(("retry_for_s", "first_wait"), [(0.0, "10.0"), (0.1, "0.25")])
-def test_waiting_for_freshness_does_not_use_up_the_retry_budget(retry_for_s, first_wait):
+@pytest.mark.parametrize("retry_for_s", [0.0, 0.1])
+def test_waiting_for_freshness_does_not_use_up_the_retry_budget(retry_for_s):
     stepper = Stepper(A, B, retry_for_s=retry_for_s)
     operation = stepper.calls.get(7, min_id=7)
     effect = step(operation)
-    assert url_and_timeout(sent(effect))[1] == first_wait
+    assert url_and_timeout(sent(effect))[1] == "0.25"
     while True:
         stepper.now += float(url_and_timeout(sent(effect))[1])
         if stepper.now >= 10.0:

@@ -73,3 +73,9 @@ def test_entries_compare_by_topic_but_not_by_details_or_checkpoint():
         assert (same == plain, same != plain, plain != same) == (True, False, False)
         assert hash(same) == hash(plain)
     assert plain != Entry(1, "paid")
+
+
+@pytest.mark.parametrize("is_met", [False, True])
+def test_acks_have_no_truth_value(is_met):
+    with pytest.raises(TypeError, match="is_met"):
+        bool(Acks(id=1, required=1, is_met=is_met, nodes=()))

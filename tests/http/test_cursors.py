@@ -245,15 +245,14 @@ def test_cursor_of_a_read_without_matches_is_the_end_of_the_log(node):
         assert (list(reading), reading.place) == ([], f"4-{OWN}")
 
 
-@pytest.mark.filterwarnings("ignore::replog.CursorWarning")
-def test_client_append_accepts_an_id_with_its_log_as_its_condition(master):
+def test_client_append_accepts_a_checkpoint_as_its_condition(master):
     append(master, "a")
     with Client(master.url, retry_for=0) as client:
         with pytest.raises(OtherLogError):
-            client.append("b", expect=f"1-{OTHER}")
-        assert client.append("b", expect=f"1-{OWN}").id == 2
-        assert client.append_many(["c"], expect=f"2-{OWN}").first == 3
-        for wrong in ("x", "1-x", "-1", "1.5"):
+            client.append("b", expect=f"{1:015}-{OTHER}")
+        assert client.append("b", expect=f"{1:015}-{OWN}").id == 2
+        assert client.append_many(["c"], expect=f"{2:015}-{OWN}").first == 3
+        for wrong in (f"3-{OWN}", "x", "1-x", "-1", "1.5"):
             with pytest.raises(ValueError, match="cursor"):
                 client.append("b", expect=wrong)
 

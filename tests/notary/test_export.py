@@ -110,12 +110,12 @@ def test_wait_for_a_signature_includes_the_cosignature_of_a_working_witness(nota
     assert (checkpoint.size, checkpoint.is_cosigned) == (5, True)
 
 
-def select(ids, *, served=None, signed_id=4, is_current=True, damage=(), tail=b"", where=()):
+def select(ids, *, served=None, signed_id=4, is_current=True, tail=b"", where=(), **health):
     """Select the whole log of a node that claims to have `ids`, and returns `served`."""
     node = Mock(url="http://127.0.0.1:1")
-    node.is_up_to_date.return_value = is_current
+    node.move_to_up_to_date_node.return_value = is_current
     node.available_ids.return_value = ids
-    node.health.return_value = NodeStatus(role="master", status="ok", damage=damage)
+    node.health.return_value = NodeStatus(role="master", status="ok", **health)
     body = b"".join(LOG.leaves[entry_id] + b"\n" for entry_id in served or ids)
     stream = AsyncMock()
     stream.read.side_effect = [body + tail, b""]
@@ -130,7 +130,6 @@ def select(ids, *, served=None, signed_id=4, is_current=True, damage=(), tail=b"
     ("ids", "options", "cause"),
     [
         (range(2, 5), {}, "entries 1 to 1 were trimmed"),
-        (range(1, 4), {}, "entries 4 to 4 were signed, but are missing"),
         (range(1, 5), {"signed_id": 3, "served": [4]}, "entries 4 to 4 are not yet signed"),
         (range(1, 5), {"is_current": False}, "no master confirms"),
         (range(1, 5), {"damage": (Mock(),)}, "is damaged"),
@@ -139,6 +138,26 @@ def select(ids, *, served=None, signed_id=4, is_current=True, damage=(), tail=b"
 def test_selection_names_what_the_node_cannot_supply(ids, options, cause):
     [omission] = select(ids, **options).omissions()
     assert cause in omission
+
+
+@pytest.mark.parametrize(
+    ("ids", "health", "missing"),
+    [
+        (range(1, 4), {}, "4 to 4"),
+        (range(1, 3), {"damage": (Mock(),)}, "3 to 4"),
+        (range(3, 5), {"missing_id": 2}, "before 3"),
+    ],
+)
+def test_selection_fails_if_the_node_lacks_a_signed_entry(ids, health, missing):
+    with pytest.raises(CommandError, match=f"entries {missing} were signed, but are missing"):
+        select(ids, **health)
+
+
+def test_selection_requires_each_node_behind_a_proxy_to_have_the_period():
+    selection = select(range(1, 5))
+    list(selection.leaves())
+    [call] = selection._node.client.connections.open.call_args.args
+    assert "min_id=4" in call.request.path
 
 
 @pytest.mark.parametrize(("served", "missing_id"), [([1, 3, 4], 2), ([1, 2, 3], 4)])

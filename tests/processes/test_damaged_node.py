@@ -39,23 +39,26 @@ def test_clients_get_the_whole_log_from_another_node_or_an_error(tmp_path):
             with Client([damaged, cluster.url(S2)]) as client:
                 return [entry.id for entry in itertools.islice(read(client), LOG.entries)]
 
+        own = {"level": "committed"}  # The master is stopped.
         all_ids = [entry.id for entry in LOG]
-        assert ids(lambda client: client.read()) == all_ids
-        assert ids(lambda client: client.read(page=83)) == all_ids  # A page ends at entry 249.
-        assert ids(lambda client: client.read(topic="order-*")) == all_ids[::2]
-        assert ids(lambda client: client.read(topic=last.topic, last=1)) == [last.id]
-        assert ids(lambda client: client.read(contains=f"r{last.id:09}")) == [last.id]
+        assert ids(lambda client: client.read(**own)) == all_ids
+        # A page ends at entry 249.
+        assert ids(lambda client: client.read(page=83, **own)) == all_ids
+        assert ids(lambda client: client.read(topic="order-*", **own)) == all_ids[::2]
+        assert ids(lambda client: client.read(topic=last.topic, last=1, **own)) == [last.id]
+        assert ids(lambda client: client.read(contains=f"r{last.id:09}", **own)) == [last.id]
         assert ids(lambda client: client.follow(from_=1)) == all_ids
 
         cluster.stop(S2)
         with Client(damaged, retry_for=0) as client:
-            assert len(list(client.read(limit=CORRUPT_ID - 1))) == CORRUPT_ID - 1
+            assert len(list(client.read(limit=CORRUPT_ID - 1, **own))) == CORRUPT_ID - 1
             with pytest.raises(DamagedError):
-                list(client.read())
+                list(client.read(**own))
         got = replog("get", "--url", damaged)
         assert (got.returncode, "repair-a-corrupt-segment" in got.stderr) == (5, True), got.stderr
         export = replog("export", tmp_path / "export", "--notary", notary, "--url", damaged)
-        assert f"entries from {CORRUPT_ID} on may be missing" in export.stderr
+        assert export.returncode == 1
+        assert f"entries {CORRUPT_ID} to {last.id} were signed, but are missing" in export.stderr
         backup = replog("backup", tmp_path / "backup", "--url", damaged)
         assert f"incomplete and ends at entry {CORRUPT_ID - 1}" in backup.stderr
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from replog import Client, NotAllowedError
+from replog import Client, Entry, NotAllowedError
 from replog.credentials.tokens import add_token
 from replog.storage.format.batches import GENESIS_BOUNDARY, BatchWalker
 from tests.support.cluster import MASTER, S1, S2, UNUSED_TLS, ProcessCluster, replog
@@ -127,7 +127,7 @@ def test_a_search_combines_with_topics_metadata_and_paging(audited: AuditedClust
         def found(**options):
             return [one.id - base for one in client.read(min_id=last, contains='"hit"', **options)]
 
-        assert found() == found(page=3) == found(details=True) == [1, 3, 5, 7, 10, 12, 14, 16]
+        assert found() == found(page=3) == found(details=False) == [1, 3, 5, 7, 10, 12, 14, 16]
         assert found(by="web", page=1) == [10, 12, 14, 16]
         assert found(topic="s-1") == [1, 7, 10, 16]
         assert found(topic="s-*", by="orders", last=3, page=2) == [3, 5, 7]
@@ -181,16 +181,17 @@ def test_topic_limited_token_is_refused_outside_its_topics(audited: AuditedClust
         assert next(client.follow(1, topic="order-1")).id == stored.id
 
 
-def test_a_client_gets_details_if_it_asks_for_them(audited: AuditedCluster) -> None:
+def test_a_client_gets_details_unless_it_declines_them(audited: AuditedCluster) -> None:
     with Client(audited.cluster.urls, token=audited.tokens["orders"]) as client:
         stored = client.append({"order": 17, "paid": True}, topic="json")
-        entry = client.get(stored.id, details=True)
+        entry = client.get(stored.id)
         assert (entry.json(), entry.by) == ({"order": 17, "paid": True}, "orders")
         assert entry.time is not None
         assert entry.time.utcoffset() == timedelta(0)
-        assert [one.time for one in client.read(last=1, details=True)] == [entry.time]
-        assert next(client.follow(stored.id, details=True)).time == entry.time
-        assert client.get(stored.id).time is None
+        assert [one.time for one in client.read(last=1)] == [entry.time]
+        assert next(client.follow(stored.id)).time == entry.time
+        assert client.get(stored.id, details=False) == Entry(stored.id, entry.message)
+        assert [one.time for one in client.read(last=1, details=False)] == [None]
         until = entry.time.isoformat()
         assert stored.id not in [one.id for one in client.read(until=until)]
 

@@ -134,6 +134,47 @@ def test_append_many_refuses_a_single_value_for_a_list(harness, messages, argume
     assert harness.cluster.requests == []
 
 
+class Invitations:
+    """An iterable that is no iterator, and reuses one dict for its messages."""
+
+    def __iter__(self):
+        event = {}
+        for user in ("ann", "bob"):
+            event["user"] = user
+            yield event
+
+
+@pytest.mark.parametrize("convert", [iter, lambda iterable: iterable])
+def test_append_many_stores_a_reused_message_as_it_was_at_each_yield(harness, convert):
+    with harness.client() as client:
+        client.append_many(convert(Invitations()))
+    assert harness.cluster.messages == ['{"user":"ann"}', '{"user":"bob"}']
+
+
+def test_append_many_refuses_a_message_that_changes_after_its_only_yield(harness):
+    def completed_later():
+        order = {"items": []}
+        yield order
+        order["items"].append("tea")
+
+    for messages in (completed_later(), ({"data": event} for event in Invitations())):
+        with harness.client() as client, pytest.raises(ValueError, match="after its `yield`"):
+            client.append_many(messages)
+    assert harness.cluster.messages == []
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_client_without_urls_follows_the_environment(monkeypatch, kind):
+    monkeypatch.delenv("REPLOG_URL", raising=False)
+    assert kind().urls == ("http://127.0.0.1:8000",)
+    monkeypatch.setenv("REPLOG_URL", ",".join(URLS))
+    assert kind().urls == URLS
+    assert kind("http://given").urls == ("http://given",)
+    monkeypatch.setenv("REPLOG_URL", "ftp://a")
+    with pytest.raises(ValueError, match="REPLOG_URL"):
+        kind()
+
+
 def test_uuid_is_the_same_key_as_its_text(harness):
     with harness.client() as client:
         assert client.append("x", key=ID).key == str(ID)

@@ -7,7 +7,6 @@ import pytest
 from replog import (
     AsyncClient,
     Client,
-    CursorWarning,
     KeyReusedError,
     OtherLogError,
     PreconditionFailedError,
@@ -40,27 +39,25 @@ def cursor(client, topic):
     return reading.place
 
 
-def test_cursor_as_a_condition_warns_at_the_caller_and_its_refusal_explains(client, topic, cursor):
+def test_cursor_as_a_condition_is_refused_although_it_would_match(client, topic, cursor):
+    unseen = client.append("cancelled", topic=topic)
     for condition in (
         {"expect": cursor},
         {"expect": cursor, "topic": topic},
         {"expect": {topic: cursor}},
     ):
         for append in (client.append, client.append_many):
-            with (
-                pytest.warns(CursorWarning, match="expect .* `id` or `checkpoint`") as seen,
-                pytest.raises(PreconditionFailedError, match="cursor names the next entry"),
-            ):
+            with pytest.raises(ValueError, match=f"expect got {cursor}, which is a cursor"):
                 append(["paid"], **condition)
-            assert [warning.filename for warning in seen] == [__file__]
+    assert [entry.id for entry in client.read(last=1)] == [unseen.id]
 
 
-async def test_cursor_as_min_id_warns_at_the_caller(client, cursor):
+async def test_cursor_as_min_id_is_refused(client, cursor):
     async with AsyncClient(client.urls) as log:
-        await log.append("later")
-        with pytest.warns(CursorWarning, match="min_id") as seen:
+        with pytest.raises(ValueError, match=r"min_id .* is a cursor"):
             await log.get(1, min_id=cursor)
-    assert [warning.filename for warning in seen] == [__file__]
+        with pytest.raises(ValueError, match=r"min_id .* is a cursor"):
+            log.read(min_id=cursor)
 
 
 def test_checkpoint_is_an_exact_condition_that_checks_the_log(client, topic):
@@ -74,12 +71,16 @@ def test_checkpoint_is_an_exact_condition_that_checks_the_log(client, topic):
 
 
 @pytest.mark.parametrize("text", ["shipped", "-"])
-def test_command_warns_about_a_cursor_and_names_the_id(client, topic, cursor, text):
-    unseen = client.append("cancelled", topic=topic)
-    options = ("--topic", topic, "--expect", cursor, "--url", client.urls[0])
-    result = invoke("append", text, *options, stdin="shipped\n")
-    assert result.exit_code == 0
-    assert f"use --expect {unseen.id - 1}\n" in result.stderr
+def test_command_refuses_a_cursor_and_takes_a_checkpoint(client, topic, cursor, text):
+    client.append("cancelled", topic=topic)
+    command = ("append", text, "--topic", topic, "--url", client.urls[0], "--expect")
+    result = invoke(*command, cursor, stdin="shipped\n")
+    assert result.exit_code == 2
+    assert f"got {cursor}, which is a cursor" in result.stderr
+
+    _, last = client.read(topic=topic, after=0)
+    assert invoke(*command, last.checkpoint, stdin="shipped\n").exit_code == 0
+    assert invoke(*command, last.checkpoint, stdin="shipped\n").exit_code == 6
 
 
 @pytest.mark.parametrize("value", [None, "", -1])

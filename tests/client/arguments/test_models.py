@@ -1,7 +1,9 @@
 """A message has no field that Pydantic hides, and loses no field of a database row."""
 
 import dataclasses
+import importlib
 import json
+import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -14,7 +16,7 @@ import sqlalchemy
 from pydantic import Field, PlainSerializer, SecretStr, TypeAdapter, WrapSerializer
 from pydantic.dataclasses import dataclass
 from pydantic_core import core_schema
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, load_only, mapped_column
 from typing_extensions import TypeAliasType, TypedDict
 
 from replog.client.arguments.values import message_to_text
@@ -75,6 +77,21 @@ class Recursive:
     previous: "Recursive | None" = None
 
 
+class User(pydantic.BaseModel):
+    name: str
+
+
+class StoredUser(User):
+    card: str
+
+
+def mask_in_a_module_named_like_pydantic(_):
+    return "***"
+
+
+mask_in_a_module_named_like_pydantic.__module__ = "pydantic_models"
+
+
 def with_field(annotation, value):
     kind = type("Event", (), {"__annotations__": {"user": str, "card": annotation}})
     return dataclass(kind)("ann", value)
@@ -109,6 +126,12 @@ HIDING = {
     "untyped": with_field(Any, Signup("bob", CARD)),
     "recursive": Recursive(CARD, Recursive(CARD)),
     "own schema": with_own_schema(Masked, CARD),
+    "subclass": with_field(User, StoredUser(name="ann", card=CARD)),
+    "subclass in a list": with_field(list[User], [StoredUser(name="ann", card=CARD)]),
+    "name of the serializer's module": with_field(
+        Annotated[str, PlainSerializer(mask_in_a_module_named_like_pydantic)], CARD
+    ),
+    "secret number": with_field(pydantic.Secret[int], int(CARD)),
 }
 
 
@@ -129,41 +152,56 @@ def test_plain_subclass_inherits_an_exclusion_and_keeps_its_own_fields():
     assert message_to_text(Invited("ann", CARD)) == '{"user":"ann","by":"bob"}'
 
 
-@pytest.mark.parametrize("has_exclusion", [False, True])
-def test_fields_without_a_declaration_are_stored_as_in_a_plain_dataclass(has_exclusion):
-    @dataclasses.dataclass
-    class Animal:
-        name: str
-
-    @dataclasses.dataclass
-    class Dog(Animal):
-        breed: str
-
-    @dataclass(config={"arbitrary_types_allowed": True})
+def test_pydantic_dataclass_without_a_hidden_field_is_stored_as_pydantic_dumps_it():
+    @dataclass(config={"serialize_by_alias": True})
     class Order:
         times: Sequence[datetime]
         amount: Decimal
-        envelope: Envelope
-        pet: Animal
+        link: pydantic.HttpUrl
+        content: pydantic.Base64Str
         count: int = Field(default=1, serialization_alias="n")
-        card: str = Field(default=CARD, exclude=has_exclusion)
 
         @pydantic.computed_field
         def double(self) -> int:
             return 2 * self.count
 
-    times = [datetime(2026, 1, 2, tzinfo=UTC)]
-    order = Order(times, Decimal("1.50"), Envelope(1), Dog("rex", "pug"))
-    card = "" if has_exclusion else f',"card":"{CARD}"'
+    order = Order([datetime(2026, 1, 2, tzinfo=UTC)], Decimal("1.50"), "https://a.example", "YWJj")
     assert message_to_text(order) == (
-        '{"times":["2026-01-02T00:00:00+00:00"],"amount":"1.50","envelope":{"body":1},'
-        f'"pet":{{"name":"rex","breed":"pug"}},"count":1{card}}}'
+        '{"times":["2026-01-02T00:00:00Z"],"amount":"1.50","link":"https://a.example/",'
+        '"content":"YWJj","n":1,"double":2}'
     )
 
 
-def test_own_schema_without_a_declaration_is_stored_as_a_plain_dataclass():
-    event = with_own_schema(datetime, datetime(2026, 1, 2, tzinfo=UTC))
-    assert message_to_text(event) == '{"card":"2026-01-02T00:00:00+00:00"}'
+def test_value_that_pydantic_cannot_dump_is_refused():
+    with pytest.raises(ValueError, match="Envelope"):
+        message_to_text(with_field(Any, Envelope(1)))
+
+
+def test_dataclass_of_pydantic_1_omits_what_it_excludes_and_keeps_its_decimals():
+    if sys.version_info >= (3, 14):
+        pytest.skip("needs Python 3.13 or older (for Pydantic 1)")
+    v1 = importlib.import_module("pydantic.v1")
+
+    class Account(v1.BaseModel):
+        name: str
+        card: str
+
+    @v1.dataclasses.dataclass
+    class Login:
+        fee: Decimal
+        account: Account = v1.Field(exclude={"card"})
+        card: str = v1.Field(exclude=True)
+
+    login = Login(Decimal("1.50"), Account(name="ann", card=CARD), CARD)
+    assert message_to_text([login]) == '[{"fee":"1.50","account":{"name":"ann"}}]'
+    with pytest.raises(TypeError, match="put the Login in a dict"):
+        message_to_text(Envelope(login))
+
+
+@pytest.mark.parametrize("name", HIDING)
+def test_struct_reveals_nothing_that_a_pydantic_dataclass_hides(name):
+    with pytest.raises(TypeError):
+        message_to_text(Envelope(HIDING[name]))
 
 
 def test_struct_is_refused_only_if_msgspec_would_reveal_a_hidden_field():
@@ -190,6 +228,7 @@ class Refund(Base):
     __tablename__ = "refunds"
     id: Mapped[int] = mapped_column(primary_key=True)
     cents: Mapped[int]
+    scan: Mapped[str | None] = mapped_column(deferred=True)
     model_fields_set = frozenset()
 
     def model_dump(self, *, mode):
@@ -256,6 +295,7 @@ def commit_refund(session):
         pytest.param(Envelope, id="struct"),
         pytest.param(AuditedDataclass, id="field serializer"),
         pytest.param(Flattened, id="model serializer"),
+        pytest.param(lambda row: with_field(Any, row), id="pydantic dataclass"),
     ],
 )
 @pytest.mark.parametrize("is_changed", [False, True])
@@ -268,6 +308,37 @@ def test_committed_row_is_refused_without_a_query(session, wrap, is_changed):
     with pytest.raises(ValueError, match=r"session\.refresh"):
         message_to_text(wrap(refund))
     assert queries == []
+
+
+def compute_cents(session, refund):
+    session.refresh(refund)
+    refund.cents = Refund.cents + 1
+    session.flush()
+
+
+def expire_cents(session, refund):
+    session.refresh(refund)
+    session.expire(refund, ["cents"])
+
+
+def refresh_only_the_id(session, refund):
+    session.refresh(refund, ["id"])
+
+
+def load_only_the_id(session, _):
+    session.scalars(sqlalchemy.select(Refund).options(load_only(Refund.id))).one()
+
+
+@pytest.mark.parametrize(
+    "expire", [compute_cents, expire_cents, refresh_only_the_id, load_only_the_id]
+)
+def test_row_with_one_expired_column_is_refused_until_it_is_refreshed(session, expire):
+    refund = commit_refund(session)
+    expire(session, refund)
+    with pytest.raises(ValueError, match=r"without cents, .*session\.refresh\(row\)"):
+        message_to_text(refund)
+    session.refresh(refund)
+    assert json.loads(message_to_text(refund)).keys() == {"id", "cents"}
 
 
 def test_both_remedies_for_a_committed_row_store_its_fields(session):

@@ -193,8 +193,9 @@ def test_both_clients_connect_with_the_environment(untrusted_url, monkeypatch, c
     with Client.from_env(retry_for=0) as client:
         assert client.append("first").id == 1
     assert asyncio.run(append()).id == 2
-    with Client() as client:
-        assert client.urls == ("http://127.0.0.1:8000",)
+    with Client(retry_for=0) as client:
+        assert client.urls == (untrusted_url,)
+        assert client.append("third").id == 3
 
 
 @pytest.mark.parametrize("url", ["", "a.example"])
