@@ -13,6 +13,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from replog.storage.search.field_conditions import FieldCondition, Operator
+from replog.storage.search.zones import AMBIGUOUS_ABBREVIATIONS, OFFSETS_S
 from tests.node.json_documents import random_message
 from tests.support.cluster import MASTER, ProcessCluster
 from tests.support.conditions import KEYWORDS, fields_of
@@ -172,6 +173,7 @@ def test_chart_reads_the_same_time_in_a_field_as_the_node(run_script):
     values = ["".join(parts) for parts in product(days, clocks, zones)]
     values += ["14201253009999999999"[:length] for length in range(21)]
     values += ["1420125300.25", "1.4201253e9", "-1420125300", "0000000001", "true", *STORED_TIMES]
+    values += [f"2024-02-29 10:00 {name} up" for name in (*OFFSETS_S, *AMBIGUOUS_ABBREVIATIONS)]
     script = """
         const {timeInField} = await import('./instants.js')
         return input.map(at => timeInField(JSON.stringify({event: {at}}), 'event.at'))

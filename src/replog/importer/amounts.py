@@ -10,7 +10,7 @@ import unicodedata
 from collections.abc import Iterable
 from typing import Final
 
-from replog.storage.search.field_conditions import parse_number
+from replog.storage.search.numbers import parse_number
 
 _AMOUNT: Final = re.compile(
     r"""

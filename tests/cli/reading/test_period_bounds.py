@@ -1,6 +1,5 @@
-"""The note on `<=` or `>` with a day or a month, which means only the first instant of it."""
+"""A day or a month in a condition means all of it, for every command."""
 
-import re
 import shlex
 
 import pytest
@@ -9,7 +8,6 @@ from replog import Client
 from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster
 
-NOTE = "means the start of that"
 FEBRUARY_1_S = 1_769_904_000
 
 
@@ -50,18 +48,9 @@ def run(cluster):
         ("at<=2026-02", 29),
         ("due<=2026-02", 29),
         ("at>2026-01", 28),
-        ("at<=2026-01-05", 1),  # This finds nothing.
-    ],
-)
-def test_advice_of_the_note_selects_whole_days_or_months(run, condition, count):
-    [advice] = re.findall(f"{NOTE}.* write ('.*')", run(f"get --where '{condition}'").stderr)
-    result = run(f"get --where {advice}")
-    assert (result.stdout.count("\n"), result.stderr) == (count, "")
-
-
-@pytest.mark.parametrize(
-    ("condition", "count"),
-    [
+        ("at<=2026-01-05", 1),
+        ("at=2026-02", 28),
+        ("unix=2026-02-20", 1),
         ("due<=2026-02-20", 21),
         ("due>2026-02-20", 8),
         ("midnight<=2026-02-20", 20),
@@ -70,24 +59,21 @@ def test_advice_of_the_note_selects_whole_days_or_months(run, condition, count):
         ("at<=9999-12-31", 29),
     ],
 )
-def test_correct_search_is_quiet(run, condition, count):
+def test_search_selects_whole_days_or_months(run, condition, count):
     result = run(f"get --where '{condition}'")
     assert (result.stdout.count("\n"), result.stderr) == (count, "")
 
 
-@pytest.mark.parametrize(
-    "command",
-    ["tail --from 1 --limit 3 --where {}", "consume {name} --until-now --where {} -- true"],
-)
-def test_tail_and_consume_have_the_note_only_for_a_field_of_times(run, command):
-    assert run(command.format("at<=2026-02-03", name="times")).stderr.count(NOTE) == 1
-    result = run(command.format("due<=2026-02-03", name="dates"))
-    assert (result.exit_code, result.stderr) == (0, "")
+def test_tail_and_consume_include_the_last_day(run, tmp_path):
+    where = "--where at>=2026-02-03 --where at<=2026-02-03"
+    assert run(f"tail --from 1 --limit 1 {where}").stdout.startswith("4\t")
+    handler = shlex.join(["sh", "-c", 'echo $REPLOG_ID >>"$0"', str(tmp_path / "ids")])
+    result = run(f"consume days --until-now {where} -- {handler}")
+    assert (result.stderr, (tmp_path / "ids").read_text()) == ("", "4\n")
 
 
-def test_backup_search_and_erasure_have_the_note(run, tmp_path):
+def test_backup_search_and_erasure_include_the_last_day(run, tmp_path):
     backup, new = (shlex.quote(str(tmp_path / name)) for name in ("backup", "new"))
     assert run(f"backup {backup}").exit_code == 0
     for command in (f"get --backup {backup}", f"erase {backup} {new}"):
-        assert run(f"{command} --where at<=2026-02-03").stderr.count(NOTE) == 1
-        assert NOTE not in run(f"{command} --where at<2026-02-04").stderr
+        assert run(f"{command} --where at<=2026-02-03 --json").stdout.count("\n") == 4

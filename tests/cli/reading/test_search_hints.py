@@ -1,11 +1,8 @@
 """The hints of `replog get` for a search that finds nothing."""
 
-import re
-
 import pytest
 
 from tests.cli.scripted_node import ScriptedResponse
-from tests.support.word_warnings import ORDINARY_WORDS, WARNINGS_BY_SEARCH
 
 
 @pytest.fixture
@@ -25,10 +22,6 @@ def test_empty_search_prints_one_hint_for_each_kind_of_filter(node):
 @pytest.mark.parametrize("flags", [[], ["--from", "10"]])
 def test_empty_read_without_a_filter_has_no_hint(node, flags):
     assert node.run("get", *flags).output == ""
-
-
-def test_empty_range_of_times_names_the_option_that_converts_other_formats(node):
-    assert "replog import --time" in node.run("get", "--where", "@timestamp>=2026-02").stderr
 
 
 def test_search_with_matches_has_no_hint(node):
@@ -63,22 +56,9 @@ def test_empty_or_too_many_words_are_refused_before_any_request(node, values):
     assert "--words" in result.stderr
 
 
-@pytest.mark.parametrize(
-    ("words", "pattern"),
-    [*WARNINGS_BY_SEARCH.items(), ("a OR b", "not an operator"), ('"a b" c', "--contains")],
-)
-def test_unsupported_syntax_among_words_is_named_and_the_search_runs(node, words, pattern):
+def test_words_have_no_syntax(node):
     node.responses = [ScriptedResponse(b'{"id":1,"message":"a"}\n', committed=1)]
-    result = node.run("get", "--words", words)
-    assert (result.exit_code, result.stdout) == (0, "1\ta\n")
-    [warning] = result.stderr.splitlines()
-    assert re.search(pattern, warning)
-
-
-def test_ordinary_words_and_any_phrase_have_no_warning(node):
-    node.responses = [ScriptedResponse(b'{"id":1,"message":"a"}\n', committed=1)]
-    result = node.run("get", "--words", ORDINARY_WORDS, "--contains", "-a, or “b”")
-    assert result.output == "1\ta\n"
+    assert node.run("get", "--words", "-a, or “b”").output == "1\ta\n"
 
 
 def test_condition_with_a_colon_is_corrected(node):

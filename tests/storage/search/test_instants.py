@@ -9,9 +9,9 @@ import psycopg
 import pytest
 
 from replog.storage.files import PosixFilesystem
-from replog.storage.search.condition_parser import parse_conditions
+from replog.storage.search.condition_parser import ConditionError, parse_conditions
 from replog.storage.search.field_conditions import time_in_seconds
-from replog.storage.search.instants import parse_stored_time, time_comparator
+from replog.storage.search.instants import parse_stored_time, stored_instant, time_comparator
 from replog.storage.search.search import SearchFilter, scan
 from tests.storage.logs import append, open_log
 from tests.support.conditions import COMPARISONS
@@ -24,7 +24,7 @@ MIDNIGHTS = (
     "2026-02-01T05:45+0545", "2026-02-01T01:00:00 01:00", "2026-01-31T20:30:00-03:30",
     "2026-02-01 00:53:28+00:53:28", "2026-02-01 00:00:00 UTC", "2026-02-01 01:00:00 +0100 CET",
     "2026-02-01T01:00+01:00[Europe/Paris]", "20260201T000000Z", "2026-01-31T24:00:00Z",
-    "2026-01-31T23:59:60Z",
+    "2026-01-31T23:59:60Z", "2026-02-01 01:00 CET", "2026-01-31 19:00:00 America/New_York",
 )  # fmt: skip
 UNIX_MIDNIGHTS = ("1769904000.0", "1.769904e9", *("1769904000" + "000" * n for n in range(4)))
 
@@ -36,8 +36,11 @@ def holds(value, text):
 
 @pytest.mark.parametrize("value", [*MIDNIGHTS, *UNIX_MIDNIGHTS])
 def test_all_spellings_of_an_instant_are_equal_to_the_nanosecond(value):
-    for bound in MIDNIGHTS:
-        assert [sign for sign in COMPARISONS if holds(value, sign + bound)] == ["<=", ">="], bound
+    # A stored date has no zone, so it is read in that of the bound.
+    is_date = len(value) <= len("2026-02-01") and "-" in value
+    for bound in ("2026-02-01T00:00-05:00", *MIDNIGHTS[:7]) if is_date else MIDNIGHTS:
+        signs = [sign for sign in (*COMPARISONS, "=") if holds(value, sign + bound)]
+        assert signs == ["<=", ">=", "="], bound
     assert holds(value, "<2026-02-01T00:00:00.000000001Z")
     assert holds(value, ">2026-01-31T23:59:59.999999999Z")
     assert holds(value, ">0001-01-01T00:00+23:59")
@@ -75,8 +78,52 @@ def test_range_reads_a_value_that_starts_with_a_date_and_a_clock(value, expected
         assert holds(value, f"<{datetime.fromisoformat(expected) + timedelta(milliseconds=1)}")
 
 
-def test_bound_with_the_name_of_a_zone_is_text():
-    assert holds("yesterday", ">2026-12-15 10:00:00 CET")
+@pytest.mark.parametrize("zone", ["CST", "IST", "XYZT", "Europe/Atlantis"])
+@pytest.mark.parametrize("time", ["2026-12-15 10:00:00", "2026-12-15"])
+def test_bound_in_an_ambiguous_or_unknown_zone_is_refused(time, zone):
+    with pytest.raises(ConditionError):
+        parse_conditions([f"at>{time} {zone}"], is_literal=False)
+
+
+@pytest.mark.parametrize(
+    ("bound", "start", "stop"),
+    [
+        ("2024-02-29", "2024-02-29T00:00Z", "2024-03-01T00:00Z"),
+        ("2024-02", "2024-02-01T00:00Z", "2024-03-01T00:00Z"),
+        ("2024-12", "2024-12-01T00:00Z", "2025-01-01T00:00Z"),
+        ("2026-03-29 Europe/Berlin", "2026-03-28T23:00Z", "2026-03-29T22:00Z"),
+        ("2026-03 PST", "2026-03-01T08:00Z", "2026-04-01T08:00Z"),
+    ],
+)
+def test_date_or_month_means_all_of_it(bound, start, stop):
+    tick = timedelta(microseconds=1)
+    start, stop = datetime.fromisoformat(start), datetime.fromisoformat(stop)
+    inside = ["<=", ">=", "="]
+    expected = {start - tick: ["<", "<="], start: inside, stop - tick: inside, stop: [">", ">="]}
+    for time, signs in expected.items():
+        for value in (time.isoformat(), f"{time.timestamp():.6f}"):
+            assert [sign for sign in (*COMPARISONS, "=") if holds(value, sign + bound)] == signs
+
+
+def test_last_day_of_the_calendar_can_be_a_bound():
+    assert holds("9999-12-31T23:59:59Z", "<=9999-12-31")
+    assert holds("9999-12-31", "=9999-12 Europe/Berlin")
+
+
+@pytest.mark.parametrize(
+    ("value", "is_equal"),
+    [
+        ("2026-02-28 10:00:00 -0300 -03", True),
+        ("2026-02-28 10:00:00.5 +0100 CET m=+0.01", True),
+        ("2026-02-28 10:00:00 GMT+0530 (India Standard Time)", True),
+        ("2026-02-28_10.30.15_bob.jpg", False),
+        ("2026-02-28T10:00:00Z#ann", False),
+        ("2026-02-28 10:00 call with Eve", False),
+    ],
+)
+def test_equality_finds_only_a_value_that_is_nothing_but_a_time(value, is_equal):
+    assert holds(value, ">=2026-02-28")
+    assert holds(value, "=2026-02-28") is is_equal
 
 
 @pytest.mark.parametrize(
@@ -99,11 +146,11 @@ def test_fast_comparison_agrees_with_the_parser_on_mistyped_times():
     for text in random.choices([*MIDNIGHTS, *STORED_TIMES], k=10_000):
         cut, typo = random.randint(0, len(text)), random.choice([*"0169-+:., TWZ", ""])
         mistyped = text[:cut] + typo + text[cut + random.randrange(4) :]
-        if (time := parse_stored_time(mistyped)) is None:
+        if (instant := stored_instant(mistyped)) is None:
             assert time_comparator(0)(mistyped) is None, mistyped
         else:
-            assert time_comparator(time.instant)(mistyped) == 0, mistyped
-            assert time_comparator(time.instant - 10**18)(mistyped) > 0, mistyped
+            assert time_comparator(instant)(mistyped) == 0, mistyped
+            assert time_comparator(instant - 10**18)(mistyped) > 0, mistyped
 
 
 def random_time(random):
@@ -117,7 +164,8 @@ def random_spelling(random):
     time = random_time(random).astimezone(zone)
     precision = random.choice(["minutes", "seconds", "milliseconds", "microseconds"])
     text = time.isoformat(random.choice("T "), precision)
-    shortened = [text.replace("+00:00", "Z"), text.removesuffix(":00"), text[:-6], text[:10]]
+    shortened = [text.replace("+00:00", "Z"), text.removesuffix(":00"), text[:-6]]
+    shortened += [f"{time:%F %T} {name}" for name in ("CET", "PST", "Asia/Kolkata")]
     return random.choice([text, *shortened, f"{time:%F %T %z}", f"{time:%Y%m%dT%H%M%S%z}"])
 
 

@@ -3,7 +3,6 @@
 selection        the options that select entries, and the notes on an empty or trimmed selection
 positions        parses times, and positions in the log
 filters          the option `--where`, and the checks of search options
-filter_mistakes  recognises the conditions that probably do not say what was meant
 entry_printer    prints entries in each output format
 entry_csv        the CSV of `replog get`
 """

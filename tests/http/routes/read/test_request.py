@@ -311,16 +311,17 @@ def test_negotiation_returns_the_offered_type_with_the_highest_weight(accept, ch
 @pytest.mark.parametrize(
     "path",
     [
-        *("a!!", "a!>", "a||", "a~", "a ", " a", "a !", "!", ".a", "$.a", '"a"', "a->>b"),
+        *("a!!", "a!>", "a||", "a~", "a ", " a", "a !", "!", ".a", "$.a", "'a'", "a->>b"),
         *("a[0].b", "a[].b", "a[*].b", "a[-1]", 'a["b"]', "a.*.b", "*"),
     ],
 )
-def test_condition_in_the_syntax_of_a_query_language_is_refused_unless_repeated(path):
+def test_condition_in_the_syntax_of_a_query_language_is_refused_unless_quoted(path):
     kind, parameter, detail = _refused(urlencode({"where": f"{path}=1"}))
     assert (kind, parameter) == ("bad-parameter", "where")
     assert "PATH=VALUE" in detail
-    request = parse_read(urlencode(2 * [("where", f"{path}=1")]).encode())
-    assert {condition.path for condition in request.search.where} == {path}
+    for operator in ("=", "|=", "!=", "^=", ">=", "<"):
+        [condition] = parse_read(_where(f'"{path}"{operator}1').encode()).search.where
+        assert (condition.path, condition.operator.value) == (path, operator.removeprefix("|"))
 
 
 @pytest.mark.parametrize(
@@ -329,9 +330,10 @@ def test_condition_in_the_syntax_of_a_query_language_is_refused_unless_repeated(
 )
 def test_literal_syntax_takes_a_condition_as_written_on_every_page(path, value):
     request = parse_read(urlencode({"where": f"{path}={value}", "syntax": "literal"}).encode())
-    assert request.search.where == (FieldCondition(path, value),)
+    assert request.search.where == (FieldCondition(path, value, exact=frozenset([value])),)
     assert parse_read(request.next_link_query[1:].encode()).search == request.search
-    repeated = parse_read(urlencode(2 * [("where", f"{path}={value}")]).encode())
+    key = path if path[-1] in "a]" else f'"{path}"'
+    repeated = parse_read(urlencode(2 * [("where", f"{key}={value}")]).encode())
     assert repeated.search == request.search
     assert parse_read(repeated.next_link_query[1:].encode()).search == request.search
 
@@ -341,7 +343,7 @@ def _where(*texts):
 
 
 @pytest.mark.parametrize("operator", ["=", "|=", "!=", "^=", "!^=", "<=", ">="])
-@pytest.mark.parametrize("value", ["b!=c", "b>1", "!b", "b|=c", "b\nc", "b&where=c"])
+@pytest.mark.parametrize("value", ["b!=c", "b>1", "!b", "b^=c", "b\nc", "b&where=c"])
 def test_value_never_becomes_an_operator(operator, value):
     request = parse_read(_where(f"a{operator}{value}").encode())
     [condition] = request.search.where
@@ -370,13 +372,64 @@ def test_space_sign_or_quote_that_belongs_to_a_value_is_not_removed(text):
         ("a", "error^="),
         *((text, "once for each") for text in ("a>=1 AND a<5", "a>1 and b=2", "a<1||b=2")),
         *((text, "once for each") for text in ("a>=1&&a<5", "a>=<5")),
-        ("a|=1,a|=1,a|=2", "each value once"),
+        *((text, "Give it once") for text in ("a|=1,a|=1,a|=2", "a>=1,a>=1", "a!=1,a!=1")),
+        ("a>='2026-02-01'", "a>=2026-02-01"),
+        *((text, "no wildcards") for text in ("a!=b*", "a!=*b", "a!=b*c", "a!^=b*")),
     ],
 )
 def test_senseless_condition_is_refused_with_the_correct_spelling(texts, advice):
     kind, parameter, detail = _refused(_where(*texts.split(",")))
     assert (kind, parameter) == ("bad-parameter", "where")
     assert advice in detail
+
+
+MALFORMED_BOUNDS = [
+    "1,000", "12,400.00", "1.200,50", "1'200.50", "1_000", "-36,99", "$500", "-$5.00", "R$5",
+    "36,99€", "500.00-", "(500.00)", "\u22125", "500EUR", "50 EUR", "1k", "1.5M", "1.2.0", "7d",
+    "-7d", "1h30m", "7days", "now", "now-1d", "yesterday", "2026/02/01", "15.02.2026", "2026-2-1",
+    "2026-02-31", "2026-13", "2026-02-01T25:00", "2026-02-01+01:00", "20260201T25",
+    "Fri, 01 Jan 2027 00:00:00 GMT",
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("bound", MALFORMED_BOUNDS)
+def test_malformed_amount_or_time_as_a_bound_is_refused_unless_quoted(bound):
+    assert _refused(_where(f"a>={bound}"))[:2] == ("bad-parameter", "where")
+    [condition] = parse_read(_where(f'a>="{bound}"').encode()).search.where
+    assert condition.values == (bound,)
+
+
+@pytest.mark.parametrize(
+    "bound",
+    [
+        *("2026-0042", "2026/0042", "10115-1234", "15-A", "2026-W05", "4815162a", "INV-1001"),
+        *("v1.10", "08:30", "m", "Van Dyke", "1b4e28ba-2fa1-11d2-883f-0016d3cca427"),
+    ],
+)
+def test_ordinary_code_as_a_bound_needs_no_quotes(bound):
+    [condition] = parse_read(_where(f"a>={bound}").encode()).search.where
+    assert condition.values == (bound,)
+
+
+@pytest.mark.parametrize("value", ["a,b", "a, b", "a|b"])
+def test_lone_choice_that_may_be_a_list_is_refused(value):
+    assert _refused(_where(f"t|={value}"))[:2] == ("bad-parameter", "where")
+    for texts in ([f't|="{value}"'], [f"t={value}"], [f"t|={value}", "t|=c"]):
+        [condition] = parse_read(_where(*texts).encode()).search.where
+        assert value in condition.values
+
+
+@pytest.mark.parametrize("others", ["", "&where=a=b", "&by=ann", "&topic=a"])
+def test_ignoring_the_case_is_refused_without_a_text(others):
+    assert _refused(f"case=ignore{others}")[:2] == ("bad-parameter", "case")
+    for text in ("contains=a", "words=a"):
+        assert parse_read(f"case=ignore&{text}{others}".encode()).search.ignores_case
+
+
+def test_copy_that_asks_for_exact_text_does_not_count_towards_the_limit():
+    texts = [f"k{number}=1" for number in range(17)]
+    assert len(parse_read(_where(*2 * texts[:16]).encode()).search.where) == 16
+    assert _refused(_where(*texts))[:2] == ("bad-parameter", "where")
 
 
 def test_literal_syntax_refuses_a_range_without_an_equals_sign():

@@ -1,0 +1,48 @@
+"""Parse numbers exactly, and give equal numbers the same text.
+
+PURE.
+"""
+
+from __future__ import annotations
+
+import re
+from decimal import Decimal, InvalidOperation
+from typing import Final
+
+_NUMBER_PATTERN: Final = re.compile(
+    r"([-+]?(?:[0-9]++(?:\.[0-9]++)?|\.[0-9]++))(?:[eE]([-+]?)[0-9]++)?"
+)
+_JSON_NUMBER_PATTERN: Final = re.compile(
+    r"-?(?:0|[1-9][0-9]*+)(?:\.[0-9]++)?(?:[eE][-+]?[0-9]{1,3})?"
+)
+"""Three digits suffice for the exponent of any float, and bound the length of the plain form."""
+_DECIMAL_TEXT_PATTERN: Final = re.compile(r"-?[0-9.]++(?:[eE][-+][0-9]++)?")
+_HUGE_EXPONENT: Final = 10**17
+"""This replaces an exponent that is beyond the range of `Decimal`."""
+
+
+def parse_number(text: str) -> Decimal | None:
+    """Return the exact value of a number as a range reads it, or None for other text."""
+    if text.isdigit() and text.isascii():  # The common case needs no pattern.
+        return Decimal(text)
+    if (match := _NUMBER_PATTERN.fullmatch(text)) is None:
+        return None
+    try:
+        return Decimal(text)
+    except InvalidOperation:
+        return Decimal(f"{match[1]}e{match[2]}{_HUGE_EXPONENT}")
+
+
+def plain_form(text: str) -> str | None:
+    """Return the shortest way to write a JSON number without an exponent. Other text has none."""
+    if _JSON_NUMBER_PATTERN.fullmatch(text) is None:
+        return None
+    plain = f"{Decimal(text):f}" if "e" in text or "E" in text else text
+    if "." in plain:
+        plain = plain.rstrip("0").removesuffix(".")
+    return "0" if plain == "-0" else plain
+
+
+def plain_form_of_string(text: str) -> str | None:
+    """Like `plain_form`, but an exponent needs a sign, because "12e5" is more likely a hash."""
+    return plain_form(text) if _DECIMAL_TEXT_PATTERN.fullmatch(text) else None

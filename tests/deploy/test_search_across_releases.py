@@ -1,0 +1,136 @@
+"""Searches and filtered consumers while a cluster moves between 1.13.0 and this release."""
+
+import json
+import re
+from urllib.parse import urlencode
+
+import pytest
+
+from replog import RequestError
+from tests.support.cluster import MASTER, S1, S2
+from tests.support.previous_release import MixedCluster
+from tests.support.tools import needs
+from tests.support.waiting import wait_until
+
+pytestmark = [needs("openssl"), pytest.mark.slow]
+
+OLD_RULES = "1.13.0"
+EVENTS = [
+    '{"amount":100,"at":"2026-02-28T00:00:00Z","admin":"ann","zip":"1234","who":" ann"}',
+    '{"amount":"100.00","at":"2026-02-28T10:00:00Z","admin":null,"zip":"1234.0","who":"ann"}',
+    '{"amount":1e2,"at":"2026-03-01T10:00:00Z"}',
+]
+ANSWERS = {
+    "amount=100": ([1], [1, 2, 3]),
+    "amount=1e2": ([1, 3], [1, 3]),
+    'amount="100.00"': ([1, 2], [1, 2, 3]),
+    "at<=2026-02-28": ([1], [1, 2]),
+    "at<2026-03-01": ([1, 2], [1, 2]),
+}
+"""The events that each condition finds under the old rules, and under the new ones."""
+
+CONSUME = """
+import json, logging, sys
+from replog import Client
+logging.basicConfig(level="WARNING", stream=sys.stdout)
+handled = {}
+with Client.from_env() as client:
+    for name, where in json.loads(sys.argv[1]).items():
+        ids = handled[name] = []
+        client.consume(name, lambda entry: ids.append(entry.id), where=where, until_now=True)
+print(json.dumps(handled))
+"""
+
+
+def restart(cluster, node, *, is_previous):
+    cluster.stop(node)
+    cluster.previous = cluster.previous | {node} if is_previous else cluster.previous - {node}
+    cluster.start(node)
+    cluster.wait_voting()
+
+
+def search(cluster, node, condition):
+    response = cluster.request(node, "GET", f"/logs?{urlencode({'where': condition})}")
+    return [entry["id"] for entry in response.raise_for_status().json()]
+
+
+def has_index(cluster, node):
+    text = cluster.request(node, "GET", "/metrics").text
+    indexed, pending = map(float, re.findall(r"(?m)^replog_field_index_\w+ (.+)", text))
+    return indexed >= len(EVENTS) and pending == 0
+
+
+def test_each_node_applies_its_own_rules_and_never_trusts_the_index_of_the_other(tmp_path):
+    def assert_rules(node):
+        """Search before the node can have rebuilt its index, and again after it has."""
+        column = 0 if node in cluster.previous else 1
+        expected = {condition: answers[column] for condition, answers in ANSWERS.items()}
+        for _ in range(2):
+            assert {text: search(cluster, node, text) for text in ANSWERS} == expected
+            wait_until(lambda: has_index(cluster, node), "indexed", explain=cluster.explain)
+        return min(cluster.node[node].data.glob("index/*.fields.index")).read_bytes()
+
+    with MixedCluster(tmp_path, previous=(MASTER, S1, S2), version=OLD_RULES) as cluster:
+        cluster.start_all().wait_voting()
+        with cluster.client() as client:
+            for event in EVENTS:  # Each gets its own group of the index.
+                client.append(event + " " * 10_000)
+            for _ in range(20):  # These seal the first segment.
+                client.append(" " * 1_000_000, w="all")
+        cluster.wait_for_equal_logs()
+        old_index = assert_rules(S1)
+
+        restart(cluster, S1, is_previous=False)
+        assert assert_rules(S1) != old_index
+        assert_rules(MASTER)
+        for node in (MASTER, S1):
+            with cluster.client(node) as client:
+                for where in ({"zip": "1234"}, {"who": " ann"}):
+                    assert [entry.id for entry in client.read(where=where)] == [1]
+
+        restart(cluster, S1, is_previous=True)
+        assert assert_rules(S1) == old_index
+
+
+def test_stored_consumers_resume_under_the_new_rules_or_stop_with_the_cause(tmp_path, caplog):
+    filters = {
+        "amount": ["amount=100"],
+        "day": ["at<=2026-02-28"],
+        "admin": ["admin!=null"],
+        "zip": {"zip": "1234"},
+        "who": {"who": " ann"},
+        "slip": ["amount>=1,000"],
+    }
+    with MixedCluster(tmp_path, previous=(MASTER, S1, S2), version=OLD_RULES) as cluster:
+        cluster.start_all().wait_voting()
+        with cluster.client() as client:
+            client.append_many(EVENTS, w="all")
+        before = json.loads(cluster.run_previous("-c", CONSUME, json.dumps(filters)))
+        assert (before["amount"], before["day"], before["admin"]) == ([1], [1], [1, 3])
+
+        for node in cluster.nodes:
+            restart(cluster, node, is_previous=False)
+        with cluster.client() as client:
+            client.append_many(EVENTS, w="all")
+
+            def consume(name, where):
+                ids = []
+                client.consume(
+                    name, lambda entry: ids.append(entry.id), where=where, until_now=True
+                )
+                return ids
+
+            with pytest.raises(RequestError, match="neither a number"):
+                consume("slip", filters.pop("slip"))
+            caplog.clear()
+            after = {name: consume(name, where) for name, where in filters.items()}
+            assert after == {
+                "amount": [4, 5, 6],
+                "day": [4, 5],
+                "admin": [4],
+                "zip": [4],
+                "who": [4],
+            }
+            assert "filter" not in caplog.text
+            # The refused consumer has kept its offset.
+            assert consume("slip", ["amount>=100"]) == [4, 5, 6]
