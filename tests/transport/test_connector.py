@@ -7,6 +7,7 @@ from contextlib import suppress
 from threading import Event
 
 import pytest
+import uvloop
 
 from replog.transport import connector
 from replog.transport.connector import Connector, HostResolver, PeerAddress
@@ -96,7 +97,7 @@ def transports(names, monkeypatch):
     """The connections to the name's two addresses, which open once `responds` is set."""
     transports = {FIRST: FakeTransport(), SECOND: FakeTransport()}
 
-    async def connect(peer, new_protocol, address):
+    async def connect(peer, new_protocol, address, **_):
         transport = transports[address]
         transport.is_awaited = True
         await transport.responds.wait()
@@ -168,6 +169,31 @@ async def test_silent_tls_peer_times_out(monkeypatch):
         attempt = asyncio.create_task(Connector().connect(peer, asyncio.Protocol))
         await asyncio.wait([attempt], timeout=DEADLINE_S)
         assert isinstance(attempt.exception(), TimeoutError)
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_handshake_ends_quietly_when_its_caller_gives_up(new_loop, caplog):
+    async def scenario(listener):
+        loop, shared = asyncio.get_running_loop(), Connector()
+        peer = PeerAddress(*listener.getsockname(), uses_tls=True)
+        attempt = asyncio.create_task(
+            shared.connect(peer, asyncio.Protocol, handshake_timeout_s=2 * DEADLINE_S)
+        )
+        connection, _ = await loop.sock_accept(listener)
+        with connection:
+            assert await loop.sock_recv(connection, 1) == b"\x16"
+            attempt.cancel()
+            while await loop.sock_recv(connection, 4096):
+                pass
+            await until(lambda: not shared._unused_attempts, "the attempt has ended")
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        asyncio.Runner(loop_factory=new_loop) as runner,
+    ):
+        listener.settimeout(0)
+        runner.run(within_deadline(scenario(listener)))
+    assert caplog.records == []
 
 
 async def test_tcp_timeout_does_not_cancel_a_tls_handshake(tmp_path, monkeypatch):

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import socket
+import ssl
 import sys
 from contextlib import closing
 from functools import partial
@@ -16,8 +17,11 @@ from replog.http.peers.peer_client import (
     NoResponseError,
     PeerClient,
 )
+from replog.transport import connector
+from replog.transport.connector import Connector, PeerAddress
+from tests.support.certificates import Authority
 from tests.support.nodes import until
-from tests.support.waiting import within_deadline
+from tests.support.waiting import scaled, within_deadline
 
 
 class SlowNetwork:
@@ -97,6 +101,29 @@ async def test_abandoned_connection_attempts_are_limited_and_end_on_close(networ
             await network.cancel_request(client)
         await until(lambda: network.connecting == ABANDONED_CONNECTS_MAX, "the excess has ended")
     await until(lambda: network.connecting == 0, "all attempts have ended")
+
+
+async def test_request_waits_for_a_handshake_for_longer_than_a_link(tmp_path, monkeypatch):
+    authority = Authority(tmp_path)
+    authority.certify("IP:127.0.0.1")
+    monkeypatch.setenv("REPLOG_CA", str(authority.file))
+    monkeypatch.setattr(connector, "CONNECT_TIMEOUT_S", scaled(0.3))
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
+
+    async def serve(reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, closing(PeerClient()) as client:
+        url = f"https://127.0.0.1:{listener.getsockname()[1]}"
+        request = asyncio.ensure_future(client(url, "POST", "/logs"))
+        for _ in range(2):
+            with pytest.raises(TimeoutError):
+                await Connector().connect(PeerAddress.from_url(url), asyncio.Protocol)
+        async with await asyncio.start_server(serve, sock=listener, ssl=context):
+            assert (await within_deadline(request)).status == 204
 
 
 async def test_requests_that_keep_arriving_are_written_in_order_in_bounded_bursts():
