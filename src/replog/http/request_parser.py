@@ -191,7 +191,7 @@ def headers_too_large_error() -> HttpError:
     return http_error(
         "headers-too-large",
         f"The request has more than {HEADERS_MAX} headers, or its request line and headers exceed "
-        f"{HEAD_BYTES_MAX} bytes; send fewer or shorter headers.",
+        f"{HEAD_BYTES_MAX} bytes; shorten the query, or send fewer or shorter headers.",
     )
 
 
