@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 REQUEST = b"GET /logs/stream HTTP/1.1\r\nhost: localhost\r\n\r\n"
 DEADLINE_S = 30.0
 
-_ID = re.compile(rb"\nid: (\d+)\n(?!\n)")
+_ID = re.compile(rb"\nid: (\d+)-\w+\n(?!\n)")
 """Matches the id of an entry, but not the id without data that starts a stream.
 
 With `^` instead of the first newline, the search is so slow that the subscribers fall behind.

@@ -218,6 +218,9 @@ class FakeCluster:
     def _read(self, url, request):
         query = request.url.params
         committed = len(self.messages) - self.behind.get(url, 0)
+        suffix = query.get("from", "").partition("-")[2]
+        if url in self.log_ids and suffix not in {"", self.log_ids[url]}:
+            return problem("other-log", log=self.log_ids[url])
         if int(query.get("min_id", "0")) > committed:
             return problem("not-fresh", committed=committed)
         if query.get("level") == "master" and self.statuses.get(url) == "no-master":

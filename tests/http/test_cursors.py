@@ -7,9 +7,8 @@ from dataclasses import replace
 import pytest
 
 from replog import AsyncClient, Client, OtherLogError
-from replog.core.types import EntryId, LogId
+from replog.core.types import LogId
 from replog.node.monitoring.status import Role
-from replog.node.reading.completeness import IncompleteLog
 from tests.http.entries import append
 from tests.http.fake_node import HEALTH
 from tests.http.server_pool import PooledServer
@@ -17,6 +16,8 @@ from tests.support.subscribers import Stream
 
 OWN = HEALTH.log_id[:8]
 OTHER = "1f3a9c2b"
+NEW_LOG_ID = LogId("d" * 32)
+NEW = NEW_LOG_ID[:8]
 
 
 @pytest.fixture(params=list(Role))
@@ -83,7 +84,7 @@ def test_kept_cursor_is_accepted_only_if_its_reader_has_seen_no_lost_entry(
     node, method, target, headers
 ):
     append(node, *"abcde")
-    node.node.kept_cursors = {OTHER + 24 * "0": 3}
+    node.node.kept_origins = {OTHER + 24 * "0": 3}
     highest = 4 if "from=" in target else 3
 
     def send(number):
@@ -96,7 +97,7 @@ def test_kept_cursor_is_accepted_only_if_its_reader_has_seen_no_lost_entry(
 
 def test_kept_cursor_is_answered_with_a_cursor_of_this_log(node):
     append(node, *"abcde")
-    node.node.kept_cursors = {OTHER: 3}
+    node.node.kept_origins = {OTHER: 3}
     assert node.request("GET", f"/logs?from=4-{OTHER}").headers["log-next"] == f"6-{OWN}"
     assert node.request("GET", f"/logs?from=2-{OTHER}&min_id=4-{OTHER}").status == 409
     assert node.request("GET", f"/logs?from=2-{OTHER}&min_id=1-00000000").status == 409
@@ -104,7 +105,7 @@ def test_kept_cursor_is_answered_with_a_cursor_of_this_log(node):
 
 def test_conditional_append_accepts_a_kept_cursor_up_to_the_restore_point(master):
     append(master, "restored")
-    master.node.kept_cursors = {OTHER: 1}
+    master.node.kept_origins = {OTHER: 1}
     statuses = [
         master.request("POST", f"/logs?expect={last_id}-{OTHER}", b'{"message":"new"}').status
         for last_id in (1, 2)
@@ -112,15 +113,79 @@ def test_conditional_append_accepts_a_kept_cursor_up_to_the_restore_point(master
     assert statuses == [200, 409]
 
 
-@pytest.mark.parametrize(
-    ("kept", "copied_id", "status"), [({OTHER: 2}, 2, 503), ({}, 0, 503), ({}, 2, 409)]
-)
-def test_node_that_is_still_copying_refuses_no_cursor_that_may_be_kept(
-    secondary, kept, copied_id, status
+@pytest.mark.parametrize("kept", [{OTHER: 2}, {}])
+def test_node_that_has_not_caught_up_refuses_no_cursor_for_good(secondary, kept):
+    secondary.node.kept_origins = kept
+    secondary.node.is_fresh = False
+    assert secondary.request("GET", f"/logs?from=9-{OTHER}").status == 503
+    secondary.node.is_fresh = True
+    assert secondary.request("GET", f"/logs?from=9-{OTHER}").status == 409
+
+
+def refusal(node, cursor):
+    response = node.request("GET", f"/logs?from={cursor}")
+    assert response.status == 409
+    return json.loads(response.body)
+
+
+@pytest.mark.parametrize(("method", "target", "headers"), CURSOR_POSITIONS)
+def test_cursor_from_before_a_take_over_is_valid_up_to_the_shared_entry(
+    node, method, target, headers
 ):
-    secondary.node.kept_cursors = kept
-    secondary.node.incomplete = IncompleteLog("copying", False, EntryId(copied_id))
-    assert secondary.request("GET", f"/logs?from=9-{OTHER}").status == status
+    append(node, *"abcde")
+    node.node.give_new_log_id(NEW_LOG_ID, 3)
+    highest = 4 if "from=" in target else 3
+
+    def send(number):
+        cursor = f"{number}-{OWN}"
+        sent = {name: value.format(cursor) for name, value in headers.items()}
+        return node.request(method, target.format(cursor), headers=sent)
+
+    assert (send(highest).status, send(highest + 1).status) == (200, 409)
+
+
+def test_reader_of_a_lost_entry_is_told_where_to_resume(node):
+    append(node, *"abcde")
+    node.node.give_new_log_id(NEW_LOG_ID, 3)
+    resume = refusal(node, f"6-{OWN}")["resume"]
+    response = node.request("GET", f"/logs?from={resume}")
+    assert [entry["id"] for entry in json.loads(response.body)] == [4, 5]
+    assert response.headers["log-next"] == f"6-{NEW}"
+
+
+@pytest.mark.parametrize(("next_id", "resume_id"), [(2, 2), (4, 4), (6, 4)])
+def test_restore_refuses_every_cursor_and_moves_no_reader_forward(node, next_id, resume_id):
+    append(node, *"abcde")
+    node.node.refused_origins = {OTHER: 3}
+    assert refusal(node, f"{next_id}-{OTHER}")["resume"] == f"{resume_id}-{OWN}"
+    assert "resume" not in refusal(node, f"{next_id}-00000000")
+
+
+@pytest.mark.parametrize("origins", ["kept_origins", "refused_origins"])
+def test_take_over_lowers_the_limit_of_an_earlier_restore(node, origins):
+    append(node, *"abcde")
+    setattr(node.node, origins, {OTHER: 4})
+    node.node.give_new_log_id(NEW_LOG_ID, 2)
+    assert refusal(node, f"5-{OTHER}")["resume"].startswith("3-")
+
+
+def test_stream_ends_without_an_entry_when_the_log_gets_a_new_id(node):
+    append(node, *"abc")
+    with Stream(node.port, f"?from=5-{OWN}") as stream:
+        assert stream.event().kind == "retry"
+        node.node.give_new_log_id(NEW_LOG_ID, 3)
+        append(node, *"de")
+        assert stream.ids_to_the_bye()[0] == []
+
+
+def test_condition_on_a_lost_entry_is_refused_before_the_new_id_is_stored(master):
+    append(master, "a")
+    master.node.is_loss_unstored = True
+    statuses = [
+        master.request("POST", f"/logs?expect={last_id}-{OWN}", b'{"message":"new"}').status
+        for last_id in (2, 1)
+    ]
+    assert statuses == [409, 200]
 
 
 @pytest.mark.parametrize("location", ["query", "header"])
@@ -148,9 +213,9 @@ def _lines(stream):
     return [stream.line().decode() for _ in range(3)]
 
 
-def test_stream_opened_with_a_cursor_has_cursors_as_event_ids(node):
+def test_event_ids_name_the_log(node):
     append(node, *"abcde")
-    with Stream(node.port, f"?from=5-{OWN}") as stream:
+    with Stream(node.port, "?from=5") as stream:
         assert _lines(stream) == ["retry: 1000", f"id: 4-{OWN}", ""]
         assert _lines(stream) == [f"id: 5-{OWN}", 'data: {"id":5,"message":"e"}', ""]
     with Stream(node.port, headers={"Last-Event-ID": f"4-{OWN}"}) as stream:
@@ -224,8 +289,30 @@ def test_reader_resuming_after_a_restore_gets_an_error(node):
             lambda: next(client.read(cursor)),
             lambda: client.get(cursor),
         ):
-            with pytest.raises(OtherLogError, match="replog restore"):
+            with pytest.raises(OtherLogError, match="another log"):
                 send()
+
+
+def test_error_names_the_cursor_at_which_to_resume(node):
+    append(node, *"abcde")
+    node.node.give_new_log_id(NEW_LOG_ID, 3)
+    with Client(node.url) as client:
+        for start in (client.read, client.follow):
+            with pytest.raises(OtherLogError) as caught:
+                next(start(f"6-{OWN}"))
+            assert next(start(caught.value.resume)).id == 4
+
+
+def test_client_does_not_take_a_refused_cursor_to_a_node_that_missed_the_take_over(
+    master, secondary
+):
+    for node in (master, secondary):
+        append(node, *"abcde")
+    master.node.give_new_log_id(NEW_LOG_ID, 3)
+    with Client([master.url, secondary.url]) as client:
+        client.calls.retrier.nodes.record_read_success(master.url)
+        with pytest.raises(OtherLogError):
+            next(client.read(f"5-{OWN}"))
 
 
 def test_read_does_not_continue_in_a_restored_log(node):

@@ -181,9 +181,9 @@ def test_checkpoint_of_another_log_is_refused_until_it_is_corrected(client, name
     with pytest.raises(OtherLogError) as raised:
         client.consume(name, seen.append, topic=name, after=lambda: checkpoint, until_now=True)
     assert (seen, consumer_state(client, name)) == ([], None)
-    checkpoint = re.search(r"store (\S+)\.", str(raised.value))[1]
+    checkpoint = re.search(r"the checkpoint (\S+)", str(raised.value))[1]
     client.consume(name, seen.append, topic=name, after=lambda: checkpoint, until_now=True)
-    assert [entry.message for entry in seen] == ["b", "c"]
+    assert [entry.message for entry in seen] == ["a", "b", "c"]
 
 
 @pytest.mark.parametrize("value", ["2", "2-1f3a9c2b", b"", 2.0, True])

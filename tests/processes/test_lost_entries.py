@@ -1,4 +1,4 @@
-"""Exactly-once consumers after a recovery that gives the ids of lost entries to new ones."""
+"""Readers after a recovery that gives the ids of lost entries to new ones."""
 
 import re
 import shlex

@@ -12,6 +12,7 @@ from replog import Client, OtherLogError, UnknownIdError
 from replog.credentials.tokens import add_token
 from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, S1, ProcessCluster, replog
+from tests.support.lost_entries import advised_checkpoint
 from tests.support.previous_release import MixedCluster
 from tests.support.variants import BOTH_MODES
 from tests.support.waiting import DEADLINE_S, scaled
@@ -95,9 +96,7 @@ def restore_with_loss(cluster, connect, directory, *options, settings=None):
     cluster.start_all()
     with connect() as client:
         client.append_many(NEW, w="all")
-    return SimpleNamespace(
-        cluster=cluster, connect=connect, suffix=suffix, advice=restored.stderr, **inboxes
-    )
+    return SimpleNamespace(cluster=cluster, connect=connect, suffix=suffix, **inboxes)
 
 
 def messages(entries, count=None):
@@ -278,40 +277,15 @@ def plain(tmp_path_factory):
         yield restore_with_loss(cluster, lambda: Client(cluster.urls), directory)
 
 
-def advice_of_restore(log):
-    return log.advice
-
-
-def advice_of_route(log):
-    return log.cluster.request(MASTER, "GET", f"/logs?from=4-{log.suffix}").json()["detail"]
-
-
-def advice_of_client(method):
-    def get_advice(log):
-        with log.connect() as client, pytest.raises(OtherLogError) as raised:
-            next(method(client, f"4-{log.suffix}"))
-        return str(raised.value)
-
-    return get_advice
-
-
-@pytest.mark.parametrize(
-    "get_advice",
-    [advice_of_restore, advice_of_route, *map(advice_of_client, (Client.read, Client.follow))],
-    ids=["restore", "route", "read", "follow"],
-)
-def test_reader_that_was_behind_keeps_its_number(plain, get_advice):
-    advice = re.search(r"keep [^.]*number[^.]* suffix (?:to )?-(\w{8})", get_advice(plain))
+@pytest.mark.parametrize("method", [Client.read, Client.follow])
+@pytest.mark.parametrize("last_id", [BEHIND_ID, END_ID, AHEAD_ID])
+def test_every_reader_is_refused_and_continues_at_the_named_position(plain, method, last_id):
+    expected = [*RESTORED[last_id:], *NEW]
     with plain.connect() as client:
-        entries = client.read(f"{BEHIND_ID + 1}-{advice[1]}")
-        assert messages(entries) == [*RESTORED, *NEW][BEHIND_ID:]
-
-
-def test_reader_that_was_ahead_goes_back_to_the_printed_position(plain):
-    advice = re.search(r"the checkpoint (\S+) or the cursor (\S+)", plain.advice)
-    with plain.connect() as client:
-        assert messages(client.read(advice[2])) == NEW
-        assert messages(client.read(after=advice[1])) == NEW
+        with pytest.raises(OtherLogError, match="replog restore") as raised:
+            next(method(client, f"{last_id + 1}-{plain.suffix}"))
+        assert messages(client.read(raised.value.resume)) == expected
+        assert messages(client.read(after=advised_checkpoint(raised.value))) == expected
 
 
 @pytest.mark.parametrize(
@@ -321,13 +295,10 @@ def test_exactly_once_consumer_continues_with_the_checkpoint_that_its_error_advi
     plain, name, expected
 ):
     inbox = getattr(plain, name)
-    [restored_id] = plain.cluster.request(MASTER, "GET", "/origins").json()["origins"].values()
     with plain.connect() as client:
         with pytest.raises(OtherLogError) as raised:
             inbox.catch_up(client)
-        advice = re.search(r"If that id is (\d+) or higher, store \d+-(\w+)", str(raised.value))
-        last_id = min(int(advice[1]), restored_id)
         statement = raised.value.consequence.partition(": ")[2]
-        inbox.execute(statement.replace("VALUE", f"{last_id:015}-{advice[2]}"))
+        inbox.execute(statement.replace("VALUE", advised_checkpoint(raised.value)))
         inbox.catch_up(client)
     assert inbox.messages == expected

@@ -9,7 +9,7 @@ import json
 from functools import partial
 from typing import TYPE_CHECKING
 
-from replog.core.consumers import AcquireLease, CommitOffset, ConsumerState, Denied
+from replog.core.consumers import AcquireLease, CommitOffset, ConsumerState, Denied, only_consumers
 from replog.core.effects import AnswerConsumer
 from replog.core.events import ConsumerRequested
 from replog.core.types import EntryId
@@ -114,7 +114,7 @@ class Leases:
 
     def check_final_state(self, master: SimNode) -> None:
         """Check that the log has the latest leases, and that the master knows them."""
-        consumers = _stored_consumers(master)
+        consumers = only_consumers(_stored_consumers(master))
         holders = {name: one.get("holder", "") for name, one in consumers.items()}
         is_lost = self._granted.keys() - holders.keys() or self._replaced & {*holders.values()}
         if is_lost and not self.may_be_lost:

@@ -1,4 +1,4 @@
-"""Recoveries that lose entries, and exactly-once consumers that may have processed them."""
+"""Recoveries that lose entries, and the readers that may have processed them."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from replog import Client, UnknownIdError
+from replog import Client, OtherLogError, UnknownIdError
 from tests.support.cluster import MASTER, S1, ProcessCluster, replog, wait_live
+
+Refusal = OtherLogError | UnknownIdError
 
 
 class Ledger:
@@ -29,7 +31,7 @@ class Ledger:
     def messages(self) -> list[str]:
         return [message for (message,) in self.execute("SELECT message FROM work ORDER BY rowid")]
 
-    def catch_up(self, client: Client) -> UnknownIdError | None:
+    def catch_up(self, client: Client) -> Refusal | None:
         """Process the log up to its present end. Return the master's refusal, if there is one."""
 
         def handle(entry, database):
@@ -40,17 +42,31 @@ class Ledger:
                 client.consume_exactly_once(
                     self.name, handle, transaction=lambda: database, until_now=True
                 )
-            except UnknownIdError as refusal:
+            except (OtherLogError, UnknownIdError) as refusal:
                 return refusal
         return None
 
-    def follow_advice(self, refusal: UnknownIdError) -> None:
+    def follow_advice(self, refusal: Refusal) -> None:
         self.execute("UPDATE replog_checkpoints SET checkpoint = ?", advised_checkpoint(refusal))
 
 
-def advised_checkpoint(refusal: UnknownIdError) -> str:
-    [checkpoint] = re.findall(r"store the checkpoint '(.*?)'", str(refusal))
+def advised_checkpoint(refusal: Refusal) -> str:
+    [checkpoint] = re.findall(r"the checkpoint '?(\d{15}-\w{8})", str(refusal))
     return checkpoint
+
+
+def read_on(client: Client, cursor: str) -> tuple[list[str], bool]:
+    """Return the messages from `cursor` on, and whether the reader first had to go back."""
+    try:
+        return [entry.message for entry in client.read(cursor)], False
+    except OtherLogError as refusal:
+        return [entry.message for entry in client.read(refusal.resume)], True
+
+
+def cursor_at_end(client: Client) -> str:
+    reading = client.read(level="master")
+    list(reading)
+    return reading.place
 
 
 def append(client: Client, word: str, count: int, *, w: int | str) -> list[str]:
@@ -121,9 +137,9 @@ def lose_and_resume(
     new_count: int,
     is_restarted: bool = False,
 ) -> int:
-    """Recover a running cluster, and check that its consumers process each new entry once.
+    """Recover a running cluster, and check that its readers process each new entry once.
 
-    Only the consumer that has processed lost entries may be refused. It follows the advice.
+    Only those that have processed lost entries may be refused. They follow the advice.
 
     Args:
         is_restarted: the new master is killed once before the consumers return.
@@ -138,10 +154,12 @@ def lose_and_resume(
             assert ledger.catch_up(client) is None
         kept += append(client, "late", 2, w="all")
         assert at_end.catch_up(client) is None
+        kept_cursor = cursor_at_end(client)
         with recovery(cluster):
             lost = append(client, "lost", lost_count, w=1)
             assert ahead.catch_up(client) is None
             assert ahead.messages == kept + lost
+            lost_cursor = cursor_at_end(client)
 
     # Programs restart after a loss. The old client's reads would wait for the last id that it saw.
     with Client(cluster.urls, retry_for=120) as client:
@@ -156,6 +174,8 @@ def lose_and_resume(
         for ledger in (behind, at_end):
             assert ledger.catch_up(client) is None
             assert ledger.messages == kept + new
+        assert read_on(client, kept_cursor) == (new, False)
+        assert read_on(client, lost_cursor) == (new, bool(lost))
         refusal = ahead.catch_up(client)
         assert (refusal is not None) == bool(lost), (refusal, ahead.messages)
         if refusal is not None:

@@ -89,7 +89,7 @@ class Stream:
                 case "event" | "retry":
                     kind = value if name == "event" else "retry"
                 case "id":
-                    entry_id = int(value)
+                    entry_id = int(value.partition("-")[0])
                 case "data":
                     data.append(value)
                 case "":

@@ -167,8 +167,8 @@ class LogOrigins(msgspec.Struct, frozen=True):
 
     def webhook_id(self, entry_id: int) -> str:
         """Return an id that a restore keeps, and that differs for entries that reuse `entry_id`."""
-        earlier = [(last_id, log) for log, last_id in self.origins.items() if entry_id <= last_id]
-        log_id = min(earlier)[1] if earlier else self.log_id
+        earlier = (log for log, last_id in self.origins.items() if entry_id <= last_id)
+        log_id = next(earlier, self.log_id)  # The oldest log comes first.
         return f"{entry_id}-{log_id[:LOG_ID_PREFIX_DIGITS]}"
 
 

@@ -100,7 +100,7 @@ def test_restore_to_an_id_creates_a_new_log_of_complete_batches(backup, tmp_path
     last_id = new[-1][0].last_id
     assert done.stdout == f"{last_id}\n"
     left_out = f"entries {last_id + 1} to {point} are left out" if last_id < point else ""
-    location, extent, *notes, cursor_line = done.stderr.splitlines()
+    location, extent, *notes = done.stderr.splitlines()
     assert location == f"created a new log in {data}"
     assert extent.endswith(f"1 ({hour(0)}) to {last_id} ({new[-1][0].time.decode()})")
     assert [line.partition(":")[0] for line in notes] == [left_out] * bool(left_out)
@@ -110,7 +110,6 @@ def test_restore_to_an_id_creates_a_new_log_of_complete_batches(backup, tmp_path
     state = load_state(PosixFilesystem(), str(data))
     assert state is not None
     assert state.log_id != OLD
-    assert cursor_line.endswith(f"the cursor {last_id + 1}-{state.log_id[:8]}")
     header = (data / "segments" / "00000000000000000001.ndjson").read_text().partition("\n")[0]
     segment_header = json.loads(header)["segment"]
     assert (segment_header["log_id"], segment_header["restored_from"]) == (state.log_id, OLD)

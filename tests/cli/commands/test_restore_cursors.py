@@ -1,4 +1,4 @@
-"""Which cursors `replog restore` keeps valid, and what the command tells their readers."""
+"""Which cursors `replog restore` keeps valid, and where it lets the others resume."""
 
 import json
 import shutil
@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from replog.backup.kept_cursors import KeptCursors
 from replog.cli.backups.directory_check import verify_directory
 from replog.storage.files import PosixFilesystem
 from replog.storage.node_state import MarksFile
@@ -36,11 +37,19 @@ def log_id(directory):
     return verify_directory(directory).log_id
 
 
-def accepted_cursors(directory):
+def header_field(directory, name):
     """Return the field of the last header, which is the one that a node uses."""
     last_segment = max(Path(directory, "segments").iterdir())
     header_line = last_segment.read_bytes().partition(b"\n")[0]
-    return json.loads(header_line)["segment"].get("cursors")
+    return json.loads(header_line)["segment"].get(name)
+
+
+def accepted_cursors(directory):
+    return header_field(directory, "cursors")
+
+
+def refused_cursors(directory):
+    return header_field(directory, "source_cursors")
 
 
 def mark_committed(last_id):
@@ -58,11 +67,9 @@ def test_cursors_are_kept_up_to_the_restore_point_only_with_the_option(options, 
     assert accepted_cursors("new") == expected
 
 
-def test_advice_names_the_cursor_and_the_checkpoint_of_the_restore_point():
-    advice = restore("backup", "new", "--to-id", 4).stderr.splitlines()[-1]
-    suffix = log_id("new")[:8]
-    assert f"keep their number, with the suffix -{suffix}" in advice
-    assert advice.endswith(f"the checkpoint 000000000000004-{suffix} or the cursor 5-{suffix}")
+def test_plain_restore_records_where_refused_readers_resume():
+    restore("backup", "new", "--to-id", 4)
+    assert refused_cursors("new") == {LOG_ID: 4}
 
 
 def test_second_restore_lowers_the_limits_that_the_first_has_kept():
@@ -89,8 +96,10 @@ def test_cursors_survive_two_erasures_of_an_archive():
     assert accepted_cursors("new") == {LOG_ID: 6}
 
 
-def test_archive_that_records_no_cursors_is_refused():
-    restore("backup", "unused")
+def test_archive_that_records_no_cursors_is_refused(monkeypatch):
+    with monkeypatch.context() as older_release:
+        older_release.setattr(KeptCursors, "encode", lambda _: b"")
+        restore("backup", "unused")
     result = invoke("restore", "--from", "unused", "new", KEEP)
     assert result.exit_code == 1
     assert "does not record which cursors were valid" in result.stderr
@@ -101,10 +110,8 @@ def test_archive_that_records_no_cursors_is_refused():
 def test_cursors_of_a_node_directory_are_kept_only_up_to_its_last_committed_entry(source):
     mark_committed(4)
     erase("data", "archive")
-    result = restore(source, "new", KEEP)
+    restore(source, "new", KEEP)
     assert accepted_cursors("new") == {LOG_ID: 4}
-    assert f"the cursor 5-{log_id('new')[:8]}, even if" in result.stderr
-    assert "not beyond entry 6 changes only its suffix" in result.stderr
 
 
 def test_copy_of_the_segments_alone_counts_as_a_node_directory():
@@ -113,11 +120,11 @@ def test_copy_of_the_segments_alone_counts_as_a_node_directory():
     assert accepted_cursors("new") == {LOG_ID: 0}
 
 
-@pytest.mark.parametrize(("committed_id", "warns"), [(4, True), (6, False)])
-def test_plain_restore_warns_of_entries_that_may_be_uncommitted(committed_id, warns):
+@pytest.mark.parametrize("committed_id", [4, 6])
+def test_plain_restore_resumes_readers_before_entries_that_may_be_uncommitted(committed_id):
     mark_committed(committed_id)
-    warnings = json.loads(restore("data", "new", "--json").stdout)["warnings"]
-    assert any("not known to have been committed" in text for text in warnings) is warns
+    restore("data", "new")
+    assert refused_cursors("new") == {LOG_ID: committed_id}
 
 
 @pytest.mark.parametrize("option", [[KEEP], ["--new-backup", "new-backup"]])

@@ -75,7 +75,8 @@ def test_tail_reconnects_and_reports_each_disconnect_once(node):
     ]
     result = node.run("tail", "--from", "1", "--limit", "5")
     assert (result.exit_code, result.stdout) == (0, "".join(f"{i}\tm{i}\n" for i in range(1, 6)))
-    assert stream_requests(node) == [f"GET /logs/stream?from={first}" for first in (1, 3, 3, 3, 4)]
+    starts = ["1", "3-log", "3-log", "3-log", "4-log"]
+    assert stream_requests(node) == [f"GET /logs/stream?from={start}" for start in starts]
     lost = f"… the connection to {node.url} ended; reconnecting to resume after entry"
     assert result.stderr == f"{lost} 2\n{lost} 3\n"
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from replog.client.arguments.checkpoints import parse_offset
 from replog.client.consumer.source import ConsumerSource, resolve_start
 from replog.client.errors import OtherLogError
+from replog.client.reading.restored_logs import resolve_offset
 from replog.client.wire import ConsistencyRequirement, NodeResponse
 from replog.topic_filter import MATCH_ALL_FILTER
 from tests.client.stepper import A, Stepper, finish, step
@@ -60,6 +60,7 @@ def test_page_of_another_log_is_refused():
 def test_stream_names_its_log_and_covers_only_the_entries_before_a_heartbeat(monkeypatch):
     class Heartbeat(list):
         position = 7
+        log = LOG
 
     async def follow_log(retrier, cursor, **options):
         assert cursor == f"4-{LOG}"
@@ -73,12 +74,14 @@ def test_stream_names_its_log_and_covers_only_the_entries_before_a_heartbeat(mon
 
 
 def test_cursor_or_checkpoint_of_another_log_is_no_place_to_start():
-    resolving = resolve_start(Stepper(A).calls.retrier, "4-00000000", "if_new")
-    step(resolving)
-    step(resolving, page())  # The client then asks whether a restore has kept the cursor.
+    retrier = Stepper(A).calls.retrier
     problem = b'{"type":"/problems/other-log","title":"Other log","status":409,"detail":"no"}'
     refusal = NodeResponse(A, 409, {"content-type": "application/problem+json"}, problem)
-    with pytest.raises(OtherLogError):
-        step(resolving, refusal)
-    with pytest.raises(OtherLogError):
-        parse_offset("000000000000004-00000000", LOG)
+    for resolving in (
+        resolve_start(retrier, "5-00000000", "if_new"),
+        resolve_offset(retrier, "000000000000004-00000000", LOG),
+        resolve_offset(retrier, "000000000000004-00000000", ""),
+    ):
+        assert "min_id=4-00000000" in step(resolving).request.path
+        with pytest.raises(OtherLogError):
+            step(resolving, refusal)

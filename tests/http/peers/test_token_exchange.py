@@ -40,7 +40,12 @@ class Peer:
         self.access = Access(TokensFile(directory / "tokens"), self.shared)
         roster = [Member(name, name, name, has_vote=True) for name in "abc"]
         self.node = SimpleNamespace(
-            node_id=directory.name, log_id="log", role=Role.SECONDARY, members="abc", roster=roster
+            node_id=directory.name,
+            log_id="log",
+            first_log_id="log",
+            role=Role.SECONDARY,
+            members="abc",
+            roster=roster,
         )
         self.exchange = TokenExchange(self.node, self._send, self.access, self.shared)
         self.requests = Counter()
@@ -100,7 +105,7 @@ async def test_confirmed_revocation_is_applied_and_on_disk_at_every_node(network
     ids=["left-alone", "restored", "empty"],
 )
 async def test_revocation_reaches_a_node_during_a_recovery(network, role, members, log_id):
-    vars(network["b"].node).update(role=role, members=members, log_id=log_id)
+    vars(network["b"].node).update(role=role, members=members, log_id=log_id, first_log_id=log_id)
     network["a"].exchange.merge([REVOKED])
     await network["a"].exchange.exchange_with_all()
     assert not network["b"].accepts_token

@@ -21,7 +21,6 @@ from replog.cli.backups.directory_check import verify_directory
 from replog.cli.backups.erasure_review import REMAINING_TEXT_ADVICE, print_traces
 from replog.cli.backups.text_options import describe_exclusions
 from replog.cli.output import ExitCode, OutputFormat, fail, print_note
-from replog.client.results import LOG_ID_PREFIX_DIGITS
 from replog.node.startup.restore_target import RestoreTarget
 from replog.storage.format.lines import SizeLimitError
 from replog.text import describe_ids
@@ -45,8 +44,8 @@ docs/operations/erase.md#earlier-backups-and-archives. Otherwise finish as that 
    archive may have the only copy of its entries, so erase that one too. Check each machine:
    replog leftovers PATH... {search_options}
 5. Delete the text from mirrors, exports, proofs and the databases of consumers.
-Only if you start a node on the archive itself, in place of the restore: keep the archive,
-start a new backup, and give stored cursors the suffix -{suffix}."""
+Only if you start a node on the archive itself, in place of the restore: keep the archive, and
+start a new backup. That node refuses stored cursors, and tells each reader where to continue."""
 
 
 def check_locations(source: str, target: str) -> None:
@@ -135,7 +134,6 @@ def print_next_steps(source: str, target: str, new: RestoredLog, selection: Sele
         archive=shlex.quote(target),
         last_id=new.head.last_id,
         search_options=shlex.join(options) if selection.text.texts else "--contains TEXT",
-        suffix=new.log_id[:LOG_ID_PREFIX_DIGITS],
     )
     print_note(steps)
 

@@ -51,7 +51,7 @@ def is_old_copy(master: replog.NodeStatus, secondary: replog.NodeStatus) -> bool
     return (
         master.status in {"log-found-elsewhere", "damaged"}
         and not master.damage
-        and master.log_id == secondary.log_id
+        and master.first_log_id == secondary.first_log_id
         and master.last_id + 1 < secondary.first_id
     )
 

@@ -187,10 +187,13 @@ def test_consistency_parameters_are_parsed_into_freshness():
 
 def test_next_page_link_keeps_the_parameters_that_still_apply():
     request = parse_read(b"since=2026-11-22T22:10:00Z&limit=5&max_lag_ms=100&min_id=3&level=master")
-    assert request.next_link(6) == (
-        b'<logs?from=6&limit=5&min_id=3&max_lag_ms=100&level=master>; rel="next"'
+    assert request.next_link("6-1f3a9c2b") == (
+        b'<logs?from=6-1f3a9c2b&limit=5&min_id=3&max_lag_ms=100&level=master>; rel="next"'
     )
-    assert parse_read(b"last=9&limit=5").next_link(6) == b'<logs?from=6&limit=5>; rel="next"'
+    assert (
+        parse_read(b"last=9&limit=5").next_link("6-1f3a9c2b")
+        == b'<logs?from=6-1f3a9c2b&limit=5>; rel="next"'
+    )
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import pytest
 from replog.core.types import EntryId
 from replog.node.monitoring.status import ReadRequirements
 from replog.storage.format.lines import encode_message, entry_line
+from tests.http.fake_node import LOG_PREFIX
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
 
@@ -57,7 +58,7 @@ def test_last_counts_from_the_end(ten_entry_server, ten_entries, last, limit):
     assert json.loads(response.body) == page
     has_more = bool(limit) and len(page) < len(expected)
     stop = max(0, 10 - last) + (limit or 0) + 1
-    link = f'<logs?from={stop}&limit={limit}>; rel="next"'
+    link = f'<logs?from={stop}-{LOG_PREFIX}&limit={limit}>; rel="next"'
     assert response.headers.get("link") == (link if has_more else None)
 
 
@@ -77,7 +78,7 @@ def test_since_begins_at_a_time(ten_entry_server, ten_entries, since, first):
     )
     page = get(ten_entry_server, f"/logs?since={since}&limit=2")
     assert json.loads(page.body) == ten_entries[1][first - 1 : first + 1]
-    link = f'<logs?from={first + 2}&limit=2>; rel="next"' if first < 9 else None
+    link = f'<logs?from={first + 2}-{LOG_PREFIX}&limit=2>; rel="next"' if first < 9 else None
     assert page.headers.get("link") == link
 
 

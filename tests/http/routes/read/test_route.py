@@ -6,6 +6,7 @@ import pytest
 
 from replog.core.types import EntryId
 from replog.storage.format.lines import encode_message, entry_line
+from tests.http.fake_node import LOG_PREFIX
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
 
@@ -53,7 +54,7 @@ def test_from_and_limit_give_a_part_of_the_array(ten_entries, first, limit):
     assert json.loads(response.body) == expected
     stop = (first or 1) + (limit or 0)
     has_more = bool(limit) and stop <= 10
-    link = f'<logs?from={stop}&limit={limit}>; rel="next"'
+    link = f'<logs?from={stop}-{LOG_PREFIX}&limit={limit}>; rel="next"'
     assert response.headers.get("link") == (link if has_more else None)
 
 

@@ -2,6 +2,7 @@
 
 import json
 import logging
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
@@ -10,6 +11,7 @@ from replog.http.limits import Limits
 from replog.http.routes.read import stream as follow
 from replog.node.monitoring.status import Role
 from tests.http.entries import append, make_visible, store
+from tests.http.fake_node import LOG_PREFIX
 from tests.http.raw import request_bytes
 from tests.http.server_pool import PooledServer
 from tests.support.subscribers import Stream, open_stream
@@ -517,3 +519,13 @@ def test_long_polls_count_against_the_subscriber_limit(poll):
 def test_wait_is_limited_to_300_seconds(master, wait):
     response = master.request("GET", f"/logs?from=1&wait={wait}")
     assert (response.status, response.problem()["parameter"]) == (400, "wait")
+
+
+def test_long_poll_is_refused_if_the_log_gets_a_new_id_meanwhile(master):
+    append(master, *"abc")
+    with ThreadPoolExecutor() as threads:
+        poll = threads.submit(master.request, "GET", f"/logs?from=5-{LOG_PREFIX}&wait=20")
+        wait_for_subscribers(master)
+        master.node.give_new_log_id("d" * 32, 3)
+        append(master, *"de")
+        assert json.loads(poll.result().body)["resume"] == f"4-{LOG_PREFIX}"

@@ -22,7 +22,7 @@ from replog.http.routes.read.subscribers import (
 )
 from replog.node.reading.read_plan import WHOLE_LOG, Selection
 from replog.storage.format.lines import encode_message, entry_line
-from tests.http.fake_node import FakeNode
+from tests.http.fake_node import HEALTH, FakeNode
 from tests.support.nodes import until
 from tests.support.topic_filters import as_filter
 from tests.support.waiting import DEADLINE_S
@@ -81,7 +81,7 @@ def _wait_with_streams(subscribers, count, send_nowait, selection=WHOLE_LOG):
     """Return the tasks of `count` streams. Each one reads a chunk if it is woken, and then ends."""
 
     async def follow():
-        stream = OpenStream(selection, StreamFormat.LINES, FIRST, send_nowait)
+        stream = OpenStream(selection, StreamFormat.LINES, FIRST, send_nowait, HEALTH.log_id)
         await subscribers.wait(FIRST, DEADLINE_S, stream)
         if not subscribers._node.stopping.is_set():
             return await subscribers.read_chunk(stream.next_id, selection)
