@@ -10,7 +10,7 @@ its role, and whether it leads without an election.
     promises     what a process must store, keep across a restart, and not yet trim
     elections    votes, campaigns and the right to lead
     leadership   commits, leases, membership changes, transfers and check quorum
-    losses       the record of lost entries in the consumers
+    losses       the record of lost entries, as a new log id and in the consumers
     progress     what a process must have done by the time that its disk is idle
     single_voter the epochs and the recovery of a leader that was not elected
     reads        the confirmations that linearizable reads, lag and final refusals need
