@@ -52,10 +52,10 @@ HARNESSES = (
     Harness(
         name="lost-entries",
         row=8,
-        guarantee="a recovery stops exactly the consumers that have processed lost entries",
+        guarantee="a recovery stops exactly the readers that have processed lost entries",
         method=(
             "a take-over, an accepted loss or a restore from secondaries loses up to five entries; "
-            "a refused exactly-once consumer follows the advice, and none may skip or repeat"
+            "a refused reader or consumer follows the advice, and none may skip or repeat"
         ),
         unit="recoveries",
         cases=12 * len(RECOVERIES),

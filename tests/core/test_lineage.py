@@ -1,0 +1,46 @@
+"""Which positions of its earlier ids a log accepts."""
+
+import pytest
+
+from replog.core.consumers import ConsumerOffsets, ConsumerState
+from replog.core.lineage import Lineage, record_name
+
+FIRST, SECOND, THIRD = "a" * 32, "c" * 32, "b" * 32
+
+
+def lineage_after(second_shares, third_shares):
+    records = {
+        record_name(FIRST, 10, THIRD): ConsumerState(third_shares),
+        "mailer": ConsumerState(1),
+        record_name(FIRST, 9, SECOND): ConsumerState(second_shares),
+    }
+    return Lineage.parse(FIRST, records)
+
+
+@pytest.mark.parametrize(
+    ("third_shares", "expected"), [(12, {FIRST: 10, SECOND: 12}), (8, {FIRST: 8, SECOND: 8})]
+)
+def test_second_loss_can_only_lower_what_the_first_id_shares(third_shares, expected):
+    assert lineage_after(10, third_shares) == Lineage(THIRD, expected)
+
+
+@pytest.mark.parametrize(
+    ("log_id", "seen_id", "expected"),
+    [(FIRST, 9, 9), (FIRST, 11, 10), (SECOND, 11, 11), (THIRD, 99, 99), ("d" * 32, 0, None)],
+)
+def test_reader_shares_the_entries_that_it_has_seen_up_to_the_loss(log_id, seen_id, expected):
+    assert lineage_after(10, 12).last_shared_id(log_id[:8], seen_id) == expected
+
+
+def test_record_that_an_older_release_restored_into_another_log_is_ignored():
+    records = {record_name(FIRST, 9, SECOND): ConsumerState(10)}
+    assert Lineage.parse(THIRD, records) == Lineage(THIRD, {})
+
+
+def test_two_masters_that_take_over_in_the_same_epoch_choose_different_ids():
+    def new_log_id(incarnation):
+        offsets = ConsumerOffsets({}, 0, incarnation)
+        offsets.record_loss(FIRST, 9, 10)
+        return Lineage.parse(FIRST, offsets.pending).log_id
+
+    assert len({FIRST, new_log_id("0000000a"), new_log_id("0000000b")}) == 3
