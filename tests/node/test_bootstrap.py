@@ -87,9 +87,20 @@ async def test_each_start_draws_its_own_random_values(drive):
 async def test_node_with_shared_tokens_creates_a_log_only_with_all_other_nodes(drive, tmp_path):
     """The tokens show that a cluster has run, so an unreachable node may hold its log."""
     for has_tokens in (False, True):
-        node = await drive("master", failover="new", secrets_dir=str(tmp_path))
+        node = await drive("master", failover="new", secondaries=("b",), secrets_dir=str(tmp_path))
         assert node.core.config.bootstrap_requires_all == has_tokens
         (tmp_path / SHARED_TOKENS).touch()
+
+
+@pytest.mark.parametrize("failover", ["off", "new"])
+@pytest.mark.parametrize("accepts_loss", [False, True])
+async def test_node_with_shared_tokens_must_find_the_log_unless_it_accepts_the_loss(
+    drive, tmp_path, failover, accepts_loss
+):
+    (tmp_path / SHARED_TOKENS).touch()
+    settings = {"failover": failover, "secondaries": ("b", "c"), "accept_loss": accepts_loss}
+    config = (await drive("master", secrets_dir=str(tmp_path), **settings)).core.config
+    assert config.must_find_log == config.single_voter.must_find_log != accepts_loss
 
 
 async def test_accept_loss_applies_to_one_start(drive):

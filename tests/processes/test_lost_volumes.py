@@ -13,6 +13,7 @@ from replog.testing import free_ports
 from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.joined_cluster import JoinedCluster
+from tests.support.variants import slow_except
 from tests.support.waiting import wait_until
 
 
@@ -48,6 +49,33 @@ def follow_doctor(cluster, survivor):
     cluster.wait_healthy()
     for name in cluster.node:
         assert [row["message"] for row in cluster.request(name, "GET", "/logs").json()] == ["kept"]
+
+
+@pytest.mark.parametrize("failover", slow_except(["new", "off"], "new"))
+def test_cluster_on_empty_volumes_begins_a_new_log_only_with_the_marker(tmp_path, failover):
+    cluster = JoinedCluster(tmp_path)
+    for node in cluster.node.values():
+        node.settings["REPLOG_FAILOVER"] = failover
+    if failover == "off":  # A fixed master has no voters to wait for.
+        cluster.wait_healthy = lambda: cluster.wait_ready("a", "/readyz")
+    with cluster:
+        assert cluster.run("append", "lost", "-w", "all").returncode == 0
+        for node in cluster.node.values():
+            node.end(signal.SIGKILL)
+        for node in cluster.node.values():
+            shutil.rmtree(node.data)
+            node.start()
+        first, reason = cluster.node["a"], "this cluster has run before, but no node has its log"
+        wait_until(lambda: reason in first.output(), "a logs its wait", explain=cluster.explain)
+        assert reason in readiness(cluster, "a").text
+        assert reason in invoke("doctor", "--config", first.config).stdout
+        assert cluster.request("a", "POST", "/logs", body='{"message": "no"}').status_code == 503
+
+        first.end(signal.SIGTERM)
+        (first.data / "accept-loss").touch()
+        first.start()
+        cluster.wait_healthy()
+        assert cluster.run("append", "anew").stdout == "1\n"
 
 
 @pytest.mark.slow
