@@ -54,7 +54,8 @@ def test_leader_refuses_entries_only_while_full_followers_prevent_a_majority():
 
 @pytest.mark.parametrize("is_leader_full", [True, False], ids=["leader", "followers"])
 @pytest.mark.parametrize(
-    ("reserve_kib", "admitted"), [(256, {"awaited", "other"}), (128, {"awaited"}), (32, set())]
+    ("reserve_kib", "admitted"),
+    [(256, {"awaited", "backup:nas", "other"}), (128, {"awaited", "backup:nas"}), (32, set())],
 )
 def test_consumers_leave_reserve_for_the_awaited_one_and_for_trims(
     is_leader_full, reserve_kib, admitted
@@ -63,7 +64,7 @@ def test_consumers_leave_reserve_for_the_awaited_one_and_for_trims(
     set_shortage(world, others[:1])  # A majority does not need this node.
     set_shortage(world, [master] if is_leader_full else others[1:], reserve_bytes=reserve_kib << 10)
     world.run_until(master.core.leader.append_refusal)
-    for request, name in enumerate(("awaited", "other")):
+    for request, name in enumerate(("awaited", "backup:nas", "other")):
         command = AcquireLease("holder", 0)
         master.core.step(
             ConsumerRequested(request, name, command, holds_retention=name == "awaited")

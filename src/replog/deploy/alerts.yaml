@@ -86,7 +86,8 @@ groups:
           summary: "The last good backup of {{ or $labels.consumer $labels.instance }} is over 15 minutes old"
           description: >-
             A backup has not succeeded for 15 minutes, or lacks entries of that age. Start the
-            backup, or read the cause in its output. With `keep_for`, the disks fill meanwhile. If
+            backup, or read the cause in its output. Retention waits for a backup with `--track`, so
+            the disks fill meanwhile. If
             full nodes cannot store the backup's offset, let the backup upload, and then trim up to
             the id that the backup reports, as in
             docs/operations/troubleshooting.md#trim-a-full-log. For a retired backup, run

@@ -12,7 +12,12 @@ from msgspec.structs import replace
 from replog.backup.bucket_backup import BucketView
 from replog.backup.offsets import ConsumerOffset, load_offsets
 from replog.cli.backups import backup_job
-from replog.cli.backups.backup_job import BackupJob, ContinuousBackup, UnconfirmedError
+from replog.cli.backups.backup_job import (
+    BackupJob,
+    CannotContinueError,
+    ContinuousBackup,
+    UnconfirmedError,
+)
 from replog.cli.command_line import shell_command
 from replog.cli.output import CommandError, ExitCode
 from replog.core.errors import BucketError
@@ -154,7 +159,7 @@ def test_node_that_lacks_entries_completes_no_backup(job, source, bucket, fault)
     )
     with pytest.raises(CommandError, match="incomplete"):
         job.update(source)
-    assert (snapshot(bucket), TRACKER in source.offsets) == (None, False)
+    assert (snapshot(bucket), source.offsets[TRACKER]) == (None, source.log.first_id - 1)
 
 
 def test_failed_read_of_the_offsets_is_not_stored_as_no_consumers(job, source, bucket):
@@ -225,24 +230,53 @@ def test_retention_is_released_only_after_the_offsets_are_stored(job, source, bu
     bucket.refuses = lambda verb, key: (verb, key) == ("put", "consumers.json")
     with pytest.raises(BucketError):
         job.update(source)
-    assert TRACKER not in source.offsets
+    assert source.offsets[TRACKER] == 0
 
 
 @pytest.mark.parametrize("is_bucket", [False, True])
-def test_new_backup_warns_before_it_moves_the_offset_of_another(
-    source, bucket, tmp_path, capsys, is_bucket
+@pytest.mark.parametrize("last_id", [0, 20])
+def test_tracked_name_has_one_location_until_its_consumer_is_deleted(
+    source, bucket, tmp_path, is_bucket, last_id
 ):
+    source.committed_id = last_id
     BackupJob(str(tmp_path / "regular"), "offsite").update(source)
-    assert "warning" not in capsys.readouterr().err
     source.append_and_consume()
-    location = URL if is_bucket else str(tmp_path / "second")
-    notes = []
-    move = source.set_consumer
-    source.set_consumer = lambda *change: (notes.append(capsys.readouterr().err), move(*change))
-    BackupJob(location, "offsite").update(source)
-    assert notes[0].startswith(f"creating a new backup in {location}\nwarning: {TRACKER} ")
-    assert notes[0].endswith(f"replog consumers set {TRACKER} --from 21\n")
+    source.committed_id = None
+    job = BackupJob(URL if is_bucket else str(tmp_path / "second"), "offsite")
+    for _ in range(2):  # A refused round is repeated with each other node.
+        with pytest.raises(CannotContinueError, match=f"replog consumers delete {TRACKER}$"):
+            job.update(source)
+    assert source.offsets[TRACKER] == last_id
+    assert (bucket.objects, (tmp_path / "second").exists()) == ({}, False)
+
+    del source.offsets[TRACKER]
+    job.update(source)
     assert source.offsets[TRACKER] == 21
+
+
+def test_advice_for_a_backup_that_cannot_continue_frees_its_name_first(job, source):
+    job.update(source)
+    for _ in range(40):
+        source.append_and_consume()
+    source.log.trimmer.trim(source.log.segment_set.segments[-1].start.head)
+    source.endpoints.repeat = shell_command
+    with pytest.raises(CannotContinueError) as refusal:
+        job.update(source)
+    delete, start = str(refusal.value).splitlines()[-2:]
+    assert delete.strip() == f"replog consumers delete {TRACKER}"
+    assert start.strip().startswith(f"replog backup {URL}-")
+
+
+def test_retention_waits_for_a_first_run_from_its_first_segment_on(source, bucket):
+    second_id = source.log.segment_set.segments[1].first_id
+    for first_id, offset in (1, None), (second_id, 0):
+        busy = CommandError("busy", ExitCode.ENVIRONMENT)
+        source.before[f"/segments/{first_id}"] = Mock(side_effect=busy)
+        with pytest.raises(CommandError, match="busy"):
+            BackupJob(URL, "offsite").update(source)
+        assert source.offsets.get(TRACKER) == offset
+    BackupJob(URL, "offsite").update(source)
+    assert source.offsets[TRACKER] == 20
 
 
 @pytest.mark.parametrize("is_bucket", [False, True])

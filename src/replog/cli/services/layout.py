@@ -15,7 +15,8 @@ from replog.cli.provisioning.instances import instance_directory, instance_name
 from replog.cli.provisioning.templates import render_template
 from replog.cli.run.supervised import EXISTING_CONSUMER_VARIABLE
 from replog.cli.services import environment_file
-from replog.text import BACKUP_CONSUMER_PREFIX, CONSUMER_NAME_PATTERN
+from replog.core.backup_names import BACKUP_CONSUMER_PREFIX
+from replog.text import CONSUMER_NAME_PATTERN
 
 EXISTENCE_MARKER: Final = f"""\
 # If this consumer is deleted, its service waits, because a new consumer could repeat the whole log.
