@@ -185,6 +185,12 @@ def test_consistency_parameters_are_parsed_into_freshness():
         parse_consistency(b"from=1")
 
 
+@pytest.mark.parametrize("query", [b"", b"&min_id=3"])
+def test_previous_page_link_names_the_log(query):
+    link = parse_read(b"last=5&contains=x" + query).previous_link(2, 7, "9-1f3a9c2b")
+    assert link == b'<logs?last=2&to=7&min_id=9-1f3a9c2b&contains=x>; rel="prev"'
+
+
 def test_next_page_link_keeps_the_parameters_that_still_apply():
     request = parse_read(b"since=2026-11-22T22:10:00Z&limit=5&max_lag_ms=100&min_id=3&level=master")
     assert request.next_link("6-1f3a9c2b") == (
