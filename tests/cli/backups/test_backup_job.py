@@ -44,7 +44,7 @@ class SourceNode:
         self.committed_id = None
         self.is_confirmed = True
         self.has_tail = True
-        self.status = Mock(log_id=LOG_ID, damage=(), missing_id=0, members=(), secondaries=())
+        self.status = Mock(first_log_id=LOG_ID, damage=(), missing_id=0, members=(), secondaries=())
         self.client = self
         self.endpoints = Mock(urls=[self.url], node=lambda _: nullcontext(self))
         self.suggest = shell_command
@@ -218,7 +218,7 @@ def test_follower_of_an_idle_log_refills_the_bucket(follower, bucket, monkeypatc
 
 def test_discovered_node_with_another_log_is_not_copied(follower, source, bucket):
     stranger = SourceNode()
-    stranger.status.log_id = "another log"
+    stranger.status.first_log_id = "another log"
     source.status.members = ["stranger"]
     source.endpoints.node = lambda url: nullcontext(stranger if url == "stranger" else source)
     source.before["/segments"] = Mock(side_effect=CommandError("busy", ExitCode.ENVIRONMENT))
