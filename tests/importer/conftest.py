@@ -20,7 +20,7 @@ def open_reader(tmp_path):
 
 @pytest.fixture
 def read(open_reader):
-    return lambda *args, **options: [e.message.decode() for e in open_reader(*args, **options)]
+    return lambda *args, **options: [e.message.decode() for _, e in open_reader(*args, **options)]
 
 
 @pytest.fixture

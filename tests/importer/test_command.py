@@ -4,6 +4,7 @@ import gzip
 import json
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -146,6 +147,95 @@ def test_newer_export_under_another_name_is_refused(importer):
     assert importer.stored() == events(0, 2)
 
 
+def statement(*days):
+    return ["date,amount", *(f'{day:02}.03.2026,"{day}.000,50"' for day in days)]
+
+
+def stored_days(importer):
+    return [int(json.loads(message)["date"][-2:]) for message in importer.stored()]
+
+
+def test_overlapping_download_is_refused_until_only_its_new_records_are_asked_for(importer):
+    importer.run(importer.write("a.csv", statement(1, 2, 3, 3, 5, 6)))
+    second = importer.write("b.csv", statement(9, 6, 4, 3, 3, 3, 7))
+    assert re.search("3 of its 7 records .*a.csv.*--only-new", importer.run(second, code=2))
+    assert not importer.run(second, "--dry-run", code=2).count("would import")
+    assert "4 entries; 3 had already" in importer.run(second, "--only-new", "--dry-run")
+    assert "4 entries; 3 had already" in importer.run(second, "--only-new")
+    assert "0 entries; 7 had already" in importer.run(second)
+    assert "0 entries; 2 had" in importer.run(
+        importer.write("c.csv", statement(7, 1)), "--only-new"
+    )
+    assert stored_days(importer) == [1, 2, 3, 3, 5, 6, 9, 4, 3, 7]
+
+
+def test_files_of_one_command_are_compared_and_continue_after_an_interruption(importer):
+    files = [importer.write(f"{n}.csv", statement(*range(n, n + 15))) for n in (1, 8, 14)]
+    assert "8 of its 15 records" in importer.run(*files, code=2)
+    importer.interrupt(*files, "--only-new")
+    importer.run(*files, "--only-new")
+    assert stored_days(importer) == list(range(1, 29))
+
+
+def test_growing_file_without_dates_adds_only_its_new_records(importer):
+    lines = []
+    for added in ("a", "a", "bab", "ab"):
+        lines += [f'{{"door":"{door}"}}' for door in added]
+        importer.run(importer.write("doors", lines), "--only-new")
+        assert importer.stored() == lines
+
+
+def test_equal_records_are_no_overlap_without_a_date_or_in_another_topic(importer):
+    importer.run(importer.write("a.csv", ["who,what", "ann,in", "bob,in", "ann,out"]))
+    importer.run(importer.write("b.csv", ["who,what", "ann,in", "cy,in", "ann,out"]))
+    importer.run(importer.write("c.csv", statement(1, 2)), "--topic", f"{importer.topic}-other")
+    importer.run(importer.write("d.csv", statement(1, 2, 3)))
+    assert len(importer.stored()) == 9
+
+
+def test_overlap_is_found_although_the_columns_are_rearranged(importer):
+    importer.run(importer.write("a.csv", ["at,who", "2026-03-01,ann"]))
+    newer = importer.write("b.csv", ["who;note;at", "bob;x;2026-03-02", "ann;;2026-03-01"])
+    assert "1 of its 2 records" in importer.run(newer, code=2)
+
+
+def test_only_new_does_not_trust_an_abandoned_import(importer):
+    importer.interrupt(importer.write("a", events(0, 35)))
+    importer.run("--abandon")
+    assert "abandoned" in importer.run(importer.write("b", events(5, 40)), "--only-new", code=2)
+    assert importer.stored() == events(0, 20)
+
+
+def test_spelling_option_for_a_new_file_leaves_the_imported_ones_alone(importer):
+    first = importer.write("a.csv", ["id,sum", "1,$5"])
+    second = importer.write("b.csv", ["id,sum", '2,"12,400"'])
+    importer.run(first)
+    assert "--decimal" in importer.run(first, second, code=2)
+    assert "1 entry; 1 had already" in importer.run(first, second, "--decimal", ".")
+    importer.run(first, "--text", "sum", "--accept-changes")
+    assert [json.loads(message)["sum"] for message in importer.stored()] == ["5", "12400", "$5"]
+
+
+def test_state_of_1_13_0_prevents_repeats_before_and_after_a_rollback(importer):
+    release = {"PYTHONPATH": str(extract_previous_release("1.13.0"))}
+    first = importer.write("a.csv", statement(3, 4, 5))
+    importer.run_in_subprocess(first, settings=release)
+    assert "0 entries; 3 had already" in importer.run(first)
+    sliding = importer.write("b.csv", statement(4, 5, 6))
+    for options in ([], ["--only-new"]):
+        assert "first and the last record" in importer.run(sliding, *options, code=2)
+    grown = importer.write("a.csv", statement(2, 3, 4, 5, 6))
+    assert "3 of its 5 records" in importer.run(grown, code=2)
+    assert "2 entries; 3 had already" in importer.run(grown, "--only-new")
+
+    importer.run_in_subprocess(importer.write("c.csv", statement(6, 7)), settings=release, code=2)
+    importer.run_in_subprocess(grown, importer.write("d.csv", statement(9)), settings=release)
+    assert "1 entry; 3 had" in importer.run(
+        importer.write("e.csv", statement(4, 5, 6, 7)), "--only-new"
+    )
+    assert len(importer.stored()) == 7
+
+
 def test_refused_first_request_leaves_no_import_unless_it_was_sent_before(importer):
     path = importer.write("a", events(0, 35))
     assert "appended nothing" in importer.run(path, "-w", "5", "--topic", "wrong", code=1)
@@ -244,7 +334,7 @@ def test_adding_the_time_option_to_an_imported_file_needs_consent(importer):
         assert "--accept-changes" in importer.run(name, "--time", "at", stdin=rows[0], code=2)
     for _ in range(2):
         importer.run(path, "--time", "at", "--accept-changes")
-    assert importer.stored() == [*rows, '{"@timestamp":"2024-03-24T00:00:00Z","at":"3/24/2024"}']
+    assert importer.stored() == [*rows, '{"@timestamp":"2024-03-24","at":"3/24/2024"}']
 
 
 def test_time_option_makes_a_pipe_searchable_or_stores_nothing(importer):
@@ -254,9 +344,12 @@ def test_time_option_makes_a_pipe_searchable_or_stores_nothing(importer):
     assert "501 entries" in importer.run(*options, stdin=table)
     with Client(importer.url) as client:
         [entry] = client.read(topic=importer.topic, where=["@timestamp>=2024-03-24T18:00Z"])
-    assert (
-        entry.message == '{"@timestamp":"2024-03-24T18:00:00Z","at":"3/24/2024 2:00 PM","old":{}}'
-    )
+    assert json.loads(entry.message) == {
+        "@timestamp": "2024-03-24T18:00:00Z",
+        "at": "2024-03-24T14:00",
+        "old": {},
+        "@original": {"at": "3/24/2024 2:00 PM"},
+    }
 
 
 def test_newer_export_is_refused_although_its_columns_or_time_option_differ(importer):
@@ -315,6 +408,8 @@ def test_dry_run_needs_no_node_and_leaves_no_state(tmp_path):
         "--resume",
         "--time=",
         "--time-zone=UTC",
+        "--time-format=%Y%m%d",
+        "--decimal=;",
     ],
 )
 def test_bad_option_is_refused_before_the_state_is_created(importer, option):
@@ -366,6 +461,95 @@ def test_restored_log_keeps_its_imports_and_another_log_gets_its_own(importer, t
         assert "was restored" in importer.run(before, after, code=2)
         importer.run(before, after, "--accept-changes")
         assert importer.stored() == events(0, 9)
+
+
+@pytest.fixture
+def promotable(tmp_path):
+    with ProcessCluster(tmp_path, secondaries=0, master_options=SMALL_LIMITS) as cluster:
+        yield cluster.start_all()
+
+
+def promote(cluster, earlier_copy=None):
+    """Restart the master with a take-over, which loses the entries that `earlier_copy` lacks."""
+    cluster.stop(MASTER)
+    if earlier_copy:
+        shutil.rmtree(cluster.master.data)
+        shutil.move(earlier_copy, cluster.master.data)
+    (cluster.master.data / "take-over").touch()
+    cluster.start_all()
+
+
+def log_id(url):
+    with Client(url) as client:
+        return client.status().master.log_id
+
+
+@pytest.mark.parametrize("is_first_writer", [True, False])
+def test_import_continues_after_promotions_that_lost_nothing(promotable, tmp_path, is_first_writer):
+    importer = Importer(promotable.master.url, tmp_path)
+    first_id = log_id(importer.url)
+    files = [importer.write("a", events(0, 45)), importer.write("b", events(45, 50))]
+    for count, row in ((1, 11), (2, 31)):
+        importer.interrupt(*files[:count], first_row=row)
+        promote(promotable)
+        if not is_first_writer:
+            assert invoke("append", "other", "--url", importer.url).exit_code == 0
+    assert "20 entries; 30 had already" in importer.run(*files, "--dry-run")
+    importer.run(*files)
+    assert log_id(importer.url) != first_id
+    assert "0 entries; 50 had already" in importer.run(*files)
+    importer.run(importer.write("b", events(45, 52)), "--only-new")
+    assert importer.stored() == events(0, 52)
+    assert not importer.state_has_messages
+
+
+@pytest.mark.parametrize("others", [0, 30])
+def test_import_does_not_continue_after_a_loss_of_its_entries(promotable, tmp_path, others):
+    importer = Importer(promotable.master.url, tmp_path)
+    path = importer.write("a", events(0, 45))
+    importer.interrupt(path, first_row=1)
+    shutil.copytree(promotable.master.data, tmp_path / "copy")
+    importer.interrupt(path, first_row=21)
+    promote(promotable, tmp_path / "copy")
+    with Client(importer.url) as client:
+        for _ in range(others):
+            client.append("other")
+    assert "cannot continue" in importer.run(path, code=2 if others else 1)
+    assert importer.stored() == events(0, 10)
+    importer.run("--abandon")
+    importer.run(path, code=2)
+
+
+@pytest.mark.parametrize("is_lossy", [True, False])
+def test_running_import_stops_only_if_a_promotion_loses_its_entries(
+    promotable, tmp_path, monkeypatch, is_lossy
+):
+    importer = Importer(promotable.master.url, tmp_path)
+    delete = OutboxTable.delete
+
+    def delete_and_promote(table, batch):
+        delete(table, batch)
+        if batch.rows[0].id == 1:
+            shutil.copytree(promotable.master.data, tmp_path / "copy")
+        if batch.rows[0].id == 11:
+            promote(promotable, tmp_path / "copy" if is_lossy else None)
+
+    monkeypatch.setattr(OutboxTable, "delete", delete_and_promote)
+    output = importer.run(importer.write("a", events(0, 45)), code=int(is_lossy))
+    assert ("cannot continue" in output) == is_lossy
+    assert importer.stored() == (events(0, 10) + events(20, 30) if is_lossy else events(0, 45))
+
+
+def test_import_continues_in_a_restored_log_that_has_its_entries(promotable, tmp_path):
+    importer = Importer(promotable.master.url, tmp_path)
+    importer.interrupt(path := importer.write("a", events(0, 35)))
+    assert invoke("backup", tmp_path / "backup", "--url", importer.url).exit_code == 0
+    promotable.stop(MASTER)
+    promotable.empty(MASTER)
+    assert invoke("restore", "--from", tmp_path / "backup", promotable.master.data).exit_code == 0
+    promotable.start_all()
+    importer.run(path)
+    assert importer.stored() == events(0, 35)
 
 
 def test_import_survives_a_refused_token_and_the_death_of_the_command_and_the_master(tmp_path):

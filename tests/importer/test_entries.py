@@ -47,7 +47,9 @@ def test_layouts_give_the_same_entries_however_they_are_saved(read, layout):
 
 
 @pytest.mark.parametrize(
-    "value", ["9" * 5000, "1.10", "1E400", "-0", r'"\ud83d x"', r'"C:\\Users"'], ids=range(6)
+    "value",
+    ["9" * 5000, "1.10", "1E400", "-0", r'"\ud83d x"', r'"C:\\Users"', "NaN", "-Infinity"],
+    ids=range(8),
 )
 def test_json_values_keep_their_spelling(read, value):
     record, expected = f'{{"t": "x", "v": {value}}}', f'{{"t":"x","v":{value}}}'
@@ -69,9 +71,10 @@ def test_json_values_keep_their_spelling(read, value):
         ('a\tb\n"x" y\t"\n', {"format": "unquoted-tsv"}, [r'{"a":"\"x\" y","b":"\""}']),
         (b"a,b\n\xe9,007\n", {"encoding": "cp1252"}, ['{"a":"é","b":"007"}']),
         ("x,y,z\n2025,2026\n1,2\n", {"header_line": 2}, ['{"2025":"1","2026":"2"}']),
-        ("a;b,c\n1;2,3\n", {"delimiter": ";"}, ['{"a":"1","b,c":"2,3"}']),
+        ("a;b,c\n1;x,y\n", {"delimiter": ";"}, ['{"a":"1","b,c":"x,y"}']),
         ("a\nx\n", {"name": "one.csv"}, ['{"a":"x"}']),
-        ("a,b\n{},{}\n{x,\n", {}, ['{"a":{},"b":{}}', '{"a":"{x","b":""}']),
+        ("a,b\n{},{}\n{x,\n", {}, ['{"a":{},"b":{}}', '{"a":"{x","b":null}']),
+        ('a,b,c\n"", ,[NaN]\n', {}, ['{"a":null,"b":" ","c":"[NaN]"}']),
     ],
 )
 def test_options_and_content_determine_the_entries(read, content, options, expected):
@@ -90,7 +93,8 @@ REFUSED = [
     ('{"a":1}\n{"a":"x', {}, "line 2: .*cut off"),
     ('[{"a":1},\n{"a":1}', {}, "line 2: .*cut off"),
     ('[{"a":1}\n{"a":1}]', {}, "line 2: .*expected , or ]"),
-    ('{"a":NaN}', {}, "line 1: .*NaN"),
+    ('{"a":NaN}', {"topic": "{a}"}, "line 1: .*is null"),
+    ("a,b\n1,2\n", {"text": ("c",)}, "no column 'c' for --text"),
     ("[" * 500_000, {}, "line 1: .*deeply"),
     ('{"a":1}\n2026\n', {}, "line 2: .*not a JSON object"),
     ("2026-11-11\n", {"format": "jsonl"}, "line 1: .*not a JSON object"),
@@ -143,8 +147,19 @@ def test_bad_or_ambiguous_file_is_refused_with_its_line_and_cause(
 
 
 def test_topic_takes_nested_dotted_and_numeric_fields(open_reader):
-    [entry] = open_reader('{"a":{"b.c":"\\u00e9"},"n":1.50}', topic="{{{a.b.c}}}/{n}")
+    [(_, entry)] = open_reader('{"a":{"b.c":"\\u00e9"},"n":1.50}', topic="{{{a.b.c}}}/{n}")
     assert entry.topic == "{é}/1.50"
+
+
+def test_topic_takes_a_cell_as_it_is_written(open_reader):
+    [(_, entry)] = open_reader("day,sum\n24/03/2026,$5\n", topic="{day}/{sum}")
+    assert entry.topic == "24/03/2026/$5"
+    assert json.loads(entry.message)["day"] == "2026-03-24"
+
+
+def test_table_with_many_equal_column_names_is_read(read):
+    [message] = read(",".join(["a"] * 20_000) + "\n" + ",".join(["1"] * 20_000), header_line=1)
+    assert list(json.loads(message))[-1] == "a_19999"
 
 
 def test_skipped_title_and_missing_line_ending_give_warnings(warnings_of):
@@ -157,7 +172,7 @@ def test_skipped_title_and_missing_line_ending_give_warnings(warnings_of):
 @pytest.mark.parametrize(
     ("cells", "expected", "reported"),
     [
-        (["NULL", "null", "\\N", "", "{}"], ["NULL", "null", "\\N", "", {}], "lines 2, 3, 4"),
+        (["NULL", "null", "\\N", "", "{}"], ["NULL", "null", "\\N", None, {}], "lines 2, 3, 4"),
         (["{cut", "None", "[1]"], ["{cut", "None", [1]], "line 2"),
         (["see", "[1]", "below"], ["see", "[1]", "below"], "line 3"),
         (["x"] * 300 + ["{}"] * 300, ["x"] * 300 + [{}] * 300, "lines 2, 3, 4, 5, 6 and 295 more"),

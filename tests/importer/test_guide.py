@@ -1,7 +1,6 @@
 """The commands of docs/guides/import.md and docs/reference/import.md."""
 
 import gzip
-import json
 import re
 import shlex
 import subprocess
@@ -66,24 +65,6 @@ def test_examples_print_what_the_guide_shows(shell, url, tmp_path):
         messages = [entry.message for entry in client.read(topic="aws")]
     assert messages == [f'{{"n":{n}}}' for n in range(2, 6)]
     assert len(list(tmp_path.glob("replog/imports/*.db"))) == 1
-
-
-@needs("mlr")
-@pytest.mark.parametrize(
-    ("name", "content"),
-    [
-        ("thousands-commas.csv", 'Who,Amount\na,950.10\nb,"1,212,400.00"\nc,"-1,036.99"\nd,\n'),
-        ("decimal-commas.csv", "Who;Amount\na;950,10\nb;1.212.400,00\nc;-1.036,99\nd;\n"),
-    ],
-)
-def test_range_finds_the_amounts_that_the_guide_converts(shell, url, tmp_path, name, content):
-    (tmp_path / name).write_text(content)
-    assert "a range would skip" in shell(f"replog import {name} --dry-run")
-    [command] = re.findall(rf"mlr .* {name} .*", PAGES)
-    assert "a range would skip" not in shell(f"{command}\nreplog import plain.csv")
-    with Client(url) as client:
-        found = [json.loads(entry.message) for entry in client.read(where="Amount>-2000")]
-    assert [row["Amount"] for row in found] == ["950.10", "1212400.00", "-1036.99"]
 
 
 @pytest.mark.slow

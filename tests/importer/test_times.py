@@ -3,7 +3,6 @@
 import json
 import random
 import re
-import shlex
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
 
@@ -13,6 +12,7 @@ from replog.importer.source import InputError
 from replog.importer.times import TimeParser
 
 PACIFIC = {"time_zone": "America/Los_Angeles"}
+IN_UTC = {"time_zone": "UTC"}
 READ_BY_RANGES = [
     "2024-03-24T14:42:00Z",
     "2024-03-24 15:42+01",
@@ -21,11 +21,11 @@ READ_BY_RANGES = [
     "2024-03-25 00:42:00 +1000 ChST",
     "2024-03-24 11:42:00 -0300 -03",
     "20240324T144200",
+    "2024-03-24T15:42[Europe/Berlin]",
     1711291320,
     "1711291320000",
 ]
 OTHER_SPELLINGS = [
-    "2024-03-24T15:42[Europe/Berlin]",
     "3/24/2024 2:42:00 PM",
     "3/24/2024, 2:42\u202fpm UTC",
     "03/24/2024 7:42:00 AM -07:00",
@@ -62,15 +62,77 @@ def timestamps(read):
 def test_common_spelling_is_read_and_only_one_that_ranges_miss_gets_a_warning(
     timestamps, warnings_of, value
 ):
-    assert timestamps(value) == ["2024-03-24T14:42:00Z"]
-    warnings = warnings_of(records(*["2024-01-01"] * 100, value, value))
+    assert timestamps(value, **IN_UTC) == ["2024-03-24T14:42:00Z"]
+    warnings = warnings_of(records(*[None] * 100, value, value))
     assert len(warnings) == (value in OTHER_SPELLINGS)
     assert all("line 101" in text and text.endswith("--time event.at") for text in warnings)
 
 
-def test_spelling_that_starts_late_in_a_long_file_gets_a_warning(warnings_of):
-    [warning] = warnings_of(records(*["2024-01-01"] * 11_000, *["3/24/2024", None] * 30))
-    assert warning.endswith("--time event.at")
+@pytest.mark.parametrize("line", [1, 11_002])
+def test_json_field_with_iso_and_other_times_needs_the_time_or_text_option(read, timestamps, line):
+    values = ["2024-01-01"] * 11_001
+    values.insert(line - 1, "3/24/2024")
+    with pytest.raises(InputError, match=f"on line {line}.*--time event.at.*--text event.at"):
+        read(records(*values))
+    assert timestamps(*values)[line - 1] == "2024-03-24"
+    stored = read(records(*values), text=("event.at",))
+    assert [json.loads(message)["event"]["at"] for message in stored] == values
+
+
+def test_each_json_field_with_other_times_gets_a_warning_and_may_stand_beside_iso(warnings_of):
+    content = '{"a":"3/24/2024","b":"25.3.2024","c":{"a":"2024-01-01"}}'
+    assert [warning.split()[-1] for warning in warnings_of(content)] == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("value", "format"),
+    [("2024-03-24 14:42", None), ("20240324T144200", None), ("24032024 14h", "%d%m%Y %Hh")],
+)
+def test_clock_without_a_zone_is_refused_unless_its_field_is_named_utc(read, value, format):
+    with pytest.raises(InputError, match=r"'at'.*add --time-zone"):
+        read(f"id,at\n1,{value}\n", time="at", time_format=format)
+    [message] = read(f"id,at_utc\n1,{value}\n", time="at_utc", time_format=format)
+    assert json.loads(message)["@timestamp"].startswith("2024-03-24T14:")
+
+
+@pytest.mark.parametrize("zone", [None, "Europe/Zurich", "America/Los_Angeles"])
+@pytest.mark.parametrize(
+    ("value", "format"),
+    [
+        ("2019-02-20", None),
+        ("20.02.2019", None),
+        ("2/20/19", None),
+        ("20-Feb-19", None),
+        ("20190220", None),
+        ("200219", "%d%m%y"),
+    ],
+)
+def test_date_without_a_clock_stays_that_date(timestamps, value, format, zone):
+    assert timestamps(value, time_format=format, time_zone=zone) == ["2019-02-20"]
+
+
+@pytest.mark.parametrize(
+    ("zone", "options", "hour"),
+    [
+        ("PDT", {}, 19),
+        ("PDT", PACIFIC, 19),
+        ("PDT", {"time_format": "%Y-%m-%d %H:%M"}, 19),
+        ("Europe/Berlin", {}, 10),
+        ("GMT+02:00", {}, 10),
+        ("", PACIFIC, 19),
+        ("Europe/Berlin", IN_UTC, 12),
+        ("EST", IN_UTC | {"text": ("TimeZone",)}, 12),
+    ],
+)
+def test_column_of_zones_is_used(read, zone, options, hour):
+    [message] = read(f"Date,Time,TimeZone\n2024-07-01,12:00,{zone}\n", time="Date+Time", **options)
+    assert json.loads(message)["@timestamp"] == f"2024-07-01T{hour}:00:00Z"
+
+
+@pytest.mark.parametrize(("zone", "options"), [("CST", {}), ("", {}), ("CET", PACIFIC)])
+def test_unclear_or_contradictory_column_of_zones_is_refused(read, zone, options):
+    with pytest.raises(InputError, match=r"line 2: .*--time-zone.*--text tz"):
+        read(f"at,tz\n2024-07-01 12:00,{zone}\n", time="at", **options)
 
 
 @pytest.mark.parametrize("option", [{"time": "at"}, {"topic": "{at}"}], ids=["time", "topic"])
@@ -89,8 +151,12 @@ def test_values_that_only_resemble_times_get_no_warning(warnings_of):
         (1711291320123456789, {}, "2024-03-24T14:42:00.123456789Z"),
         (1711291320.1, PACIFIC, "2024-03-24T14:42:00.100Z"),
         ("1969-12-31T23:59:59.5Z", PACIFIC, "1969-12-31T23:59:59.500Z"),
-        ("3/3/2024 12:05 AM", {}, "2024-03-03T00:05:00Z"),
-        ("01.02.2024", PACIFIC, "2024-02-01T08:00:00Z"),
+        ("3/3/2024 12:05 AM", IN_UTC, "2024-03-03T00:05:00Z"),
+        ("01.02.2024 00:00", PACIFIC, "2024-02-01T08:00:00Z"),
+        ("2024-03-24 07:42 PDT", {}, "2024-03-24T14:42:00Z"),
+        ("20241029112721.500", PACIFIC, "2024-10-29T18:27:21.500Z"),
+        ("2/22/18 2:30 PM", IN_UTC, "2018-02-22T14:30:00Z"),
+        ("22-Feb-18 14:30:05", IN_UTC, "2018-02-22T14:30:05Z"),
         ("2024-11-03 01:30 PDT", PACIFIC, "2024-11-03T08:30:00Z"),
         ("2024-11-03 01:30 PST", PACIFIC, "2024-11-03T09:30:00Z"),
         ("2024-11-03 01:30 Pacific Standard Time", PACIFIC, "2024-11-03T09:30:00Z"),
@@ -111,7 +177,6 @@ def test_zone_and_format_determine_the_exact_timestamp(timestamps, value, option
     [
         ("2024-11-03 01:30", PACIFIC, "2024-11-03T08:30:00Z", "clock change"),
         ("2024-03-10 02:30", PACIFIC, "2024-03-10T10:30:00Z", "clock change"),
-        ("2024-03-10 02:30", {}, "2024-03-10T02:30:00Z", "--time-zone"),
         (202403241442, {}, "1976-05-31T15:07:21.442Z", "Unix times"),
         (733000000.5, {}, "1993-03-24T19:06:40.500Z", "Unix times"),
         (3920280120, {}, "2094-03-24T14:42:00Z", "future"),
@@ -126,7 +191,12 @@ def test_zone_and_format_determine_the_exact_timestamp(timestamps, value, option
         ("1/7/68 0:00Z", {"time_format": "%d/%m/%y"}, "2068-07-01T00:00:00Z", "two digits"),
         ("240701 12:10Z", {"time_format": "%y%m%d %H:%S%z"}, "2024-07-01T12:00:10Z", "no %M"),
         ("240701 12:10Z", {"time_format": "%y%m%d %M:%S%z"}, "2024-07-01T00:12:10Z", "no %H"),
-        ("240701 CET", PACIFIC | {"time_format": "%y%m%d CET"}, "2024-07-01T07:00:00Z", "'CET'"),
+        (
+            "240701 00 CET",
+            PACIFIC | {"time_format": "%y%m%d %H CET"},
+            "2024-07-01T07:00:00Z",
+            "'CET'",
+        ),
     ],
 )
 def test_assumption_is_reported(timestamps, warnings_of, *, value, options, expected, assumption):
@@ -155,7 +225,8 @@ def test_random_local_times_give_their_instants(timestamps, zone, form):
     ("value", "options", "cause"),
     [
         ("3/4/2024 2:00 PM", {}, "comes first.*--time-format"),
-        ("3/24/24", {}, "--time-format"),
+        ("24/03/22", {}, "comes first.*--time-format"),
+        ("3/24/68", {}, "century.*--time-format"),
         ("2/30/2024", {}, "not a valid time"),
         ("Mar 24 14:42:00", {}, "add the year"),
         ("2024-03-24 14:42 GMT Daylight Time", {}, "not a valid time"),
@@ -163,7 +234,7 @@ def test_random_local_times_give_their_instants(timestamps, zone, form):
         ("1,75139E+12", {}, "rounded"),
         ("2024-03-24 2:42 p. m.", PACIFIC, "AM or PM"),
         ("2024-03-24 14:42 +530", {}, "an offset such as"),
-        ("2024-03-24 14:42 PDT", {}, "--time-zone"),
+        ("2024-03-24 14:42 CST", {}, "--time-zone"),
         ("2024-03-24 14:42 CET", PACIFIC, "has PDT and not 'CET'.*remove 'CET' from the file"),
         ("24/3/2024", {"time_format": "%m/%d/%Y"}, "does not match"),
         ("9999-12-31 23:59", PACIFIC, "range"),
@@ -195,13 +266,9 @@ def test_record_that_cannot_get_a_timestamp_is_refused(read, content, options, c
 @pytest.mark.parametrize(
     ("value", "expected"),
     [
-        ("22.02.18", ["2018-02-22T00:00:00Z", "2022-02-18T00:00:00Z"]),
-        ("2/22/18 2:30 PM", ["2018-02-22T14:30:00Z"]),
-        ("22-Feb-18", ["2018-02-22T00:00:00Z"]),
-        ("22-Feb-18 14:30:05", ["2018-02-22T14:30:05Z"]),
-        ("20240324", ["2024-03-24T00:00:00Z"]),
-        ("24032024", ["2024-03-24T00:00:00Z"]),
-        ("20240324144235", ["2024-03-24T14:42:35Z"]),
+        ("22.02.18", ["2018-02-22", "2022-02-18"]),
+        ("3/4/2024", ["2024-04-03", "2024-03-04"]),
+        ("24032024", ["2024-03-24"]),
         ("45375", []),
         ("31.02.2024", []),
         ("yesterday", []),
@@ -344,8 +411,8 @@ def test_exact_times_get_no_warning(warnings_of):
 @pytest.mark.parametrize(
     ("value", "advice"),
     [
-        ("2024-06-27 00:00:07.369 CEST", "--time-zone"),
-        ("2024-06-27 2:00 PM (pdt)", "--time-zone"),
+        ("2024-06-27 00:00:07.369 CST", "--time-zone"),
+        ("2024-06-27 2:00 PM (ist)", "--time-zone"),
         ("2024-06-27 14:00 Pacific Daylight Time", "--time-zone"),
         ("1.75139E+12", "rounded"),
         ("1,75139E+12", "rounded"),
@@ -400,17 +467,19 @@ def test_two_clocks_are_not_joined(read):
         read("Date,Time\n2024-03-24 14:42,14:42\n", time="Date+Time")
 
 
-def test_all_advice_for_an_export_of_kibana_succeeds(read, warnings_of):
+def test_local_timestamp_of_kibana_is_replaced_and_keeps_its_text(read):
     time = "Mar 24, 2025 @ 10:10:00.000"
-    content = f'"@timestamp",seen\n"{time}","{time}"\n'
-    [advice] = (text for text in warnings_of(content) if "--time" in text)
-    [message] = read(content, time=shlex.split(advice)[-1], **PACIFIC)
-    expected = {"@timestamp": "2025-03-24T17:10:00Z", "@timestamp_1": time, "seen": time}
-    assert json.loads(message) == expected
+    [message] = read(f'"@timestamp",id\n"{time}",1\n', time="@timestamp", **PACIFIC)
+    assert json.loads(message) == {
+        "@timestamp": "2025-03-24T17:10:00Z",
+        "@timestamp_1": "2025-03-24T10:10:00.000",
+        "id": "1",
+        "@original": {"@timestamp": time},
+    }
 
 
 def test_replacing_a_timestamp_keeps_every_other_byte(read):
     others = r'"a":{"@timestamp":1.0},"a":"\"{","b":"@timestamp","@timestamp_1":0'
     assert read(f'{{{others},"@timestamp":"24.3.2025"}}', time="@timestamp") == [
-        f'{{"@timestamp":"2025-03-24T00:00:00Z",{others},"@timestamp_2":"24.3.2025"}}'
+        f'{{"@timestamp":"2025-03-24",{others},"@timestamp_2":"24.3.2025"}}'
     ]

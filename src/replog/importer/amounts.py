@@ -1,93 +1,206 @@
-"""Recognises amounts such as 12,400.00 or 36,99 €, which a range does not read as numbers.
+"""Reads a column of amounts, such as 12,400.00 or -36,99 €, as plain decimals.
 
-PURE. The result only decides a warning. Nothing is converted, because 1,050 is ambiguous.
+PURE. Every cell of a column has the same decimal mark, so one clear cell explains the others.
 """
 
 from __future__ import annotations
 
 import re
-import unicodedata
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Collection
+from enum import Enum, auto
+from typing import Final, NamedTuple
 
-from replog.storage.search.numbers import parse_number
-
-_AMOUNT: Final = re.compile(
-    r"""
-    (?= .{1,35}+ \Z )  # This quickly rules out UUIDs and sentences.
-    (?P<before> [^\d,]{0,12}+ )
-    (?P<number>
-      (?P<grouped>
-          (?!0) \d{1,3}+ (?P<separator> [\s.,'\u2019_\u066c\uff0c] )
-          \d{3} (?: (?P=separator) \d{3} )*+
-        | (?!0) \d\d?+ (?: ,\d\d )+ ,\d{3}  # India
-        | (?!0) \d{1,4}+ (?: ,\d{4} ){2,}+  # China
-        )? (?(grouped) | \d++ )
-      (?P<fraction> (?! (?P=separator) ) [.,\u066b\uff0e] (?: \d++ | [-\u2013]++ ) )?
-    )
-    (?P<after> \D{0,12}+ )
-    """,
-    re.VERBOSE,
+_SYMBOL: Final = r"[$¢£¥\u20a0-\u20c0円元원]"
+_CURRENCY: Final = (
+    rf"%|[A-Z]{{0,2}}{_SYMBOL}|USD|EUR|GBP|JPY|CNY|CHF|CAD|AUD|NZD|INR|BRL|MXN|SEK|NOK|DKK|PLN|CZK"
+    r"|HUF|[Kk]r\.?|Fr\.?|zł|Kč|Rs\.?|Rp|Ft|TL|lei|руб\.?"
 )
-_SIGNS_AND_SPACES: Final = re.compile(r"[-+()\s\u200e\u200f\u2013\u2212]")
-_SHORT_WORD: Final = re.compile(r"[^\W\d_]{1,3}\.?")
-_CURRENCY_WORD: Final = re.compile(
-    r"USD|EUR|GBP|JPY|CNY|CHF|CAD|AUD|NZD|INR|BRL|MXN|SEK|NOK|DKK|PLN|CZK|HUF|CR|DR"
-    r"|(?:[Kk]r|Fr|Rs|Rp|Ft|zł|Kč|lei|руб)\.?|[円元원]"
+_AMOUNT: Final = r"""
+    (\( | [-+\u2212])? \s* (?:(%(currency)s) \s*)? (\( | [-+\u2212])?
+    ( 0 | (?=[.][0-9]) | [1-9][0-9]*
+    | [1-9][0-9]{0,2} (?:%(group)s[0-9]{2})* (?:[%(group)s\s'\u2019][0-9]{3})+ )
+    (?: [%(mark)s] ([0-9]+) )? ([eE][-+][0-9]{2,3})?
+    (?: \s* (%(currency)s))? \s* ([-)])?
+"""
+_AMOUNTS_BY_MARK: Final = {
+    mark: re.compile(_AMOUNT % {"currency": _CURRENCY, "group": group, "mark": mark}, re.VERBOSE)
+    for mark, group in {".": ",", ",": r"\."}.items()
+}
+_PLAIN: Final = re.compile(r"[-+]?(?:[0-9]+|[0-9]*\.([0-9]+))(?:[eE][-+][0-9]+)?")
+_CODE: Final = re.compile(
+    r"\+?[0-9]{1,3}(?: [0-9]{3}){2,}|\+[0-9 ]+|[0-9]{1,3}(?:\.[0-9]{2,3}){3,}|[A-Za-z]{2,3}[0-9]+"
+    r"|TL [0-9]+|[0-9]{1,3}\.[0-9]{2}\.[0-9]{3}"
 )
-"""Without this list, `500 EUR` would look like `22.04 LTS`. CR and DR are credit and debit."""
-_PHONE_DIGITS_MIN: Final = 9
-
-_TO_SHAPE: Final = bytes.maketrans(b"012345678", b"999999999")
-
-
-def is_formatted_amount(text: str) -> bool:
-    """Return whether a person would read `text` as one number, but a range would not."""
-    match = _AMOUNT.fullmatch(text)
-    if match is None or parse_number(text) is not None:
-        return False
-    unit = _SIGNS_AND_SPACES.sub("", match["before"] + match["after"])
-    if _is_currency(unit):
-        return True
-    if _may_be_phone_or_address(match):
-        return False
-    is_formatted = match["grouped"] is not None and parse_number(match["number"]) is None
-    has_cents = re.fullmatch(r",\d\d", match["fraction"] or "") is not None
-    return not unit or (bool(_SHORT_WORD.fullmatch(unit)) and (is_formatted or has_cents))
+_DIGITS_IN_GROUPS: Final = re.compile(r"[0-9]{1,3}\.[0-9]{3}\.[0-9]{3}")
+_ODD_SIGN: Final = re.compile(r"\([0-9]+\)|[0-9]+-")
+_LIST: Final = re.compile(r"[0-9]{3}(?:,[0-9]+){2,}|[0-9]+,[0-9]{2}(?:,[0-9]+)+")
+_PAIR: Final = re.compile(r"[0-9]+,([0-9]+)")
+_NUMBER_AND_UNIT: Final = re.compile(r"[^\d,]{0,4}\d[\d.,'\u2019\s]*\D{0,4}")
+_SIGN_OF_MONEY: Final = re.compile(
+    rf"{_SYMBOL}|\d[.,][-\u2013]+$|[.,]\d\d ?[CD][Rr]$|\d[,'\u2019]\d{{3}}\.\d|\d[.\s]\d{{3}},\d"
+    r"|\d(?:,\d\d|[,\s]\d{3}) ?[^\W\d]+\.?$|^[\u2013\u2014]\d"
+)
 
 
-def may_have_formatted_amount(rows: Iterable[str]) -> bool:
-    """Test many rows at once, which is much faster than a test of each. NULs separate cells."""
-    encoded = "\0\0".join(rows).encode() + b"\0"
-    if _has_only_plain_numbers(encoded):
-        return False
-    # The rows of a table have few shapes, and its cells have even fewer, such as 999.99.
-    row_shapes = set(encoded.translate(_TO_SHAPE).split(b"\0\0"))
-    shapes = set(b"\0".join(row_shapes).decode().split("\0"))
-    return any(map(is_formatted_amount, filter(_AMOUNT.fullmatch, shapes)))
+class CellKind(Enum):
+    """What a cell shows about the notation of its column."""
+
+    TEXT = auto()
+    WHOLE = auto()  # 1200
+    PLAIN = auto()  # 12.50
+    PLAIN_OR_GROUPED = auto()  # 12.400
+    POINT = auto()  # 12,400.00
+    COMMA = auto()  # -36,99
+    EITHER_MARK = auto()  # $500, which is the same with both marks
+    UNCLEAR = auto()  # 12,400 or 101,102,103
+    CENTS_OR_PAIR = auto()  # 36,99
+    COMMA_OR_PAIR = auto()  # 1,2
+    CODE = auto()  # 612 345 678 or CAD100, which is an amount only among other amounts
+    DIGITS_IN_GROUPS = auto()  # 12.345.678, which can be the number of an identity card
+    ODD_SIGN = auto()  # (415) or 1-, which can be an area code or a grade
+    NUMBER_AND_UNIT = auto()  # 12k
+    UNREADABLE = auto()  # 500.00 CR
 
 
-def _has_only_plain_numbers(cells: bytes) -> bool:
-    """Recognise cells that have nothing but plain numbers and ISO dates. Each ends with a NUL."""
-    punctuation = cells.translate(None, b"0123456789")
-    if punctuation.translate(None, b".-e\0"):
-        return False
-    has_grouping = b".." in punctuation
-    has_trailing_sign = b"-\0" in punctuation and b"-\0" in cells
-    return not (has_grouping or has_trailing_sign)
+_UNFORMATTED: Final = {
+    CellKind.TEXT, CellKind.NUMBER_AND_UNIT, CellKind.WHOLE, CellKind.PLAIN, CellKind.CODE,
+}  # fmt: skip
+_WITHOUT_MARK: Final = {
+    CellKind.TEXT, CellKind.WHOLE, CellKind.EITHER_MARK, CellKind.CODE, CellKind.ODD_SIGN,
+}  # fmt: skip
+_PAIRS: Final = {CellKind.CENTS_OR_PAIR, CellKind.COMMA_OR_PAIR}
 
 
-def _is_currency(unit: str) -> bool:
-    """A currency sign may have the letters of a country (US$), or a point after it ($.50)."""
-    sign = re.sub(r"^[A-Z]{1,3}|[A-Z]{1,3}$|\.$", "", unit)
-    is_sign = len(sign) == 1 and unicodedata.category(sign) == "Sc"
-    return is_sign or _CURRENCY_WORD.fullmatch(unit) is not None
+class Amount(NamedTuple):
+    number: str
+    currency: str
 
 
-def _may_be_phone_or_address(amount: re.Match[str]) -> bool:
-    """Return whether the digits are grouped as in 612 345 678, +45 123 456 or 10.100.100.100."""
-    separator = amount["separator"] or ""
-    if amount["fraction"] or not (separator == "." or separator.isspace()):
-        return False
-    digits = amount["number"].replace(separator, "")
-    return len(digits) >= _PHONE_DIGITS_MIN or "+" in amount["before"]
+def read_amount(cell: str, mark: str) -> Amount | None:
+    """Return the number in `cell` with all its decimals, if `mark` can be its decimal mark."""
+    if (match := _AMOUNTS_BY_MARK[mark].fullmatch(cell.strip())) is None:
+        return None
+    first_sign, before, second_sign, whole, fraction, exponent, after, last_sign = match.groups("")
+    signs = first_sign + second_sign + last_sign
+    if signs not in {"", "+", "-", "\u2212", "()"} or (before and after):
+        return None
+    sign = "" if signs in {"", "+"} else "-"
+    digits = whole if whole.isdigit() else "".join(filter(str.isdigit, whole))
+    decimals = fraction and f".{fraction}"
+    return Amount(f"{sign}{digits or 0}{decimals}{exponent}", before or after)
+
+
+def respell_amount(cell: str, mark: str) -> str:
+    """Return a formatted amount as a plain decimal, and any other cell as it is."""
+    if mark == "." and _PLAIN.fullmatch(cell):
+        return cell
+    amount = read_amount(cell, mark)
+    return cell if amount is None else amount.number
+
+
+def classify_amount(cell: str) -> tuple[CellKind, str]:
+    """Return the kind of a cell and its currency."""
+    point = read_amount(cell, ".")
+    comma = read_amount(cell, ",")
+    if plain := _PLAIN.fullmatch(cell):
+        if not plain[1]:
+            return CellKind.WHOLE, ""
+        return CellKind.PLAIN_OR_GROUPED if comma else CellKind.PLAIN, ""
+    cell = cell.strip()
+    if (amount := point or comma) is None:
+        if not _NUMBER_AND_UNIT.fullmatch(cell):
+            return CellKind.TEXT, ""
+        return CellKind.UNREADABLE if _SIGN_OF_MONEY.search(cell) else CellKind.NUMBER_AND_UNIT, ""
+    for kind, pattern in (
+        (CellKind.CODE, _CODE),
+        (CellKind.ODD_SIGN, _ODD_SIGN),
+        (CellKind.DIGITS_IN_GROUPS, _DIGITS_IN_GROUPS),
+        (CellKind.UNCLEAR, _LIST),
+    ):
+        if pattern.fullmatch(cell):
+            return kind, ""
+    if point and comma:
+        if point == comma:
+            return CellKind.EITHER_MARK, amount.currency
+        is_english = "," in cell and cell.lstrip("-+( ")[0] in "$£"
+        return CellKind.POINT if is_english else CellKind.UNCLEAR, amount.currency
+    if pair := _PAIR.fullmatch(cell):
+        return CellKind.CENTS_OR_PAIR if len(pair[1]) == 2 else CellKind.COMMA_OR_PAIR, ""
+    return CellKind.POINT if point else CellKind.COMMA, amount.currency
+
+
+class AmountSurvey:
+    """The notations of one column.
+
+    Attributes:
+        examples: a cell and its line for each kind that the column has.
+    """
+
+    def __init__(self) -> None:
+        self.examples: dict[CellKind, str] = {}
+        self.currencies: set[str] = set()
+
+    def shown_marks(self, delimiter: str) -> set[str]:
+        """Return the decimal marks that single cells prove."""
+        kinds = self.examples.keys()
+        marks = set()
+        if kinds & {CellKind.POINT, CellKind.PLAIN}:
+            marks.add(".")
+        may_be_lists = delimiter != ";" and kinds & {CellKind.COMMA_OR_PAIR, CellKind.UNCLEAR}
+        if CellKind.COMMA in kinds or (kinds & _PAIRS and not may_be_lists):
+            marks.add(",")
+        return marks
+
+    def decimal_mark(
+        self, delimiter: str, file_marks: Collection[str], given: str | None
+    ) -> str | None:
+        """Return the mark of a column of mostly numbers, or None if no cell needs respelling.
+
+        Args:
+            file_marks: the `shown_marks` of all columns.
+            given: the value of `--decimal`.
+
+        Raises:
+            ValueError: the column is ambiguous.
+        """
+        kinds = set(self.examples)
+        formatted = kinds - _UNFORMATTED
+        is_european = "," in file_marks or (delimiter == ";" and "." not in file_marks)
+        if CellKind.PLAIN in kinds or not (given == "," or is_european):
+            formatted.discard(CellKind.PLAIN_OR_GROUPED)
+        if not formatted or self._holds_codes(formatted):
+            return None
+        for kind in (CellKind.UNREADABLE, CellKind.NUMBER_AND_UNIT):
+            if kind in kinds:
+                raise ValueError(
+                    f"it has {self.examples[kind]}, which cannot be read as an amount; write it in "
+                    "the form -1234.56"
+                )
+        marks = self.shown_marks(delimiter)
+        if CellKind.UNCLEAR in kinds and len(self.currencies) > 1:
+            marks = set()  # Each currency can have a notation of its own.
+        if not marks and CellKind.DIGITS_IN_GROUPS in kinds:
+            marks = {","}
+        if not marks and given:
+            marks = {given}
+        if not marks and formatted <= _WITHOUT_MARK:
+            marks = {"."}
+        if marks == {","} or (marks == {"."} and not kinds & _PAIRS):
+            return marks.pop()
+        doubtful = [text for kind, text in self.examples.items() if kind not in _WITHOUT_MARK]
+        if marks:
+            raise ValueError(
+                f"it has two decimal marks, as in {' and '.join(doubtful)}; correct the file"
+            )
+        raise ValueError(
+            f"it has {' and '.join(doubtful)}, whose decimal mark is unclear; if these are "
+            "amounts, add --decimal '.' or --decimal ','"
+        )
+
+    def _holds_codes(self, formatted: set[CellKind]) -> bool:
+        kinds = self.examples.keys()
+        has_text = bool(kinds & {CellKind.TEXT, CellKind.NUMBER_AND_UNIT})
+        has_numbers = bool(kinds & {CellKind.WHOLE, CellKind.PLAIN, CellKind.PLAIN_OR_GROUPED})
+        if formatted == {CellKind.ODD_SIGN}:
+            return has_text or not has_numbers
+        return formatted == {CellKind.DIGITS_IN_GROUPS} and not has_numbers

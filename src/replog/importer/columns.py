@@ -1,132 +1,118 @@
-"""Names the columns of a table, decides which of them hold JSON, and encodes its rows."""
+"""Names the columns of a table, decides which are nested or respelled, and encodes its rows."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
-from itertools import count, product
+import shlex
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import lru_cache, partial
+from itertools import compress, count, product
 from typing import Final
 
 import msgspec
 
-from replog.importer.json_records import compact_json
+from replog.importer.amounts import respell_amount
+from replog.importer.column_survey import ColumnSurvey, is_usual_date, nest
+from replog.importer.dates import DateOrder, DateReader, iso_clock, order_of_format, split_date
+from replog.importer.options import ImportOptions
 
-_NULL_SPELLINGS: Final = {
-    "null", "(null)", "<null>", "[null]", "\\n", "none", "nil", "undefined", "nan", "na", "<na>",
-    "n/a", "#n/a", "-",
-}  # fmt: skip
-"""They are in lower case, including PostgreSQL's `\\N`."""
-_SHOWN_LINES: Final = 5
+ORIGINAL: Final = "@original"
+
 _VARIED_CELLS_MAX: Final = 8
 
 
-@dataclass(slots=True)
-class _CellTally:
-    count: int = 0
-    first_lines: list[int] = field(default_factory=list)
-
-    def describe_lines(self) -> str:
-        others = self.count - len(self.first_lines)
-        lines = ", ".join(map(str, self.first_lines)) + (f" and {others} more" if others else "")
-        return f"line {lines}" if self.count == 1 else f"lines {lines}"
-
-
-@dataclass(slots=True)
-class ColumnContent:
-    """The cells of one column that are not empty, by their kind."""
-
-    json: _CellTally = field(default_factory=_CellTally)
-    null: _CellTally = field(default_factory=_CellTally)
-    text: _CellTally = field(default_factory=_CellTally)
-
-    def add(self, line: int, cell: str) -> None:
-        if not (value := cell.strip()):
-            return
-        if value[0] in "{[" and compact_json(cell):
-            tally = self.json
-        else:
-            tally = self.null if value.lower() in _NULL_SPELLINGS else self.text
-        tally.count += 1
-        if tally.count <= _SHOWN_LINES:
-            tally.first_lines.append(line)
-
-    @property
-    def is_empty(self) -> bool:
-        return not (self.json.count or self.null.count or self.text.count)
-
-    @property
-    def is_nested(self) -> bool:
-        return self.json.count >= max(self.text.count, 1)
-
-    def describe_text_cells(self) -> str | None:
-        """Say which cells stay text, if the column has any JSON."""
-        if self.is_nested:
-            kinds = {"malformed JSON or other values": self.text, "spellings of null": self.null}
-            kept = [
-                f"{kind} ({cells.describe_lines()})" for kind, cells in kinds.items() if cells.count
-            ]
-            return f"is nested, but its {' and '.join(kept)} stay text" if kept else None
-        if self.json.count:
-            return f"is mostly text, so its JSON stays text too ({self.json.describe_lines()})"
-        return None
-
-
 class RowEncoder:
-    """Turns rows into JSON objects. A column with neither a name nor a value is left out."""
+    """Turns rows into JSON objects. A column with neither a name nor a value is left out.
+
+    The constructor raises `ValueError` if a column is ambiguous.
+
+    Attributes:
+        date_readers: the order of day and month in each column.
+    """
 
     def __init__(
-        self, header: Sequence[str], contents: Sequence[ColumnContent], warn: Callable[[str], None]
+        self,
+        header: Sequence[str],
+        surveys: Sequence[ColumnSurvey],
+        delimiter: str,
+        options: ImportOptions,
+        warn: Callable[[str], None],
     ) -> None:
-        self.names = _name_columns(header, contents, warn)
-        self._generated_names = set(self.names) - set(header)
-        self._nested = [
-            name for name, content in zip(self.names, contents, strict=True) if content.is_nested
-        ]
-        for name, content in zip(self.names, contents, strict=True):
-            if description := content.describe_text_cells():
+        self._names = _name_columns(header, surveys, warn)
+        self._generated_names = set(self._names) - set(header)
+        columns = dict(zip(self._names, surveys, strict=True))
+        columns.pop("", None)
+        self._sorted_names = sorted(columns)
+        self._original_name = ORIGINAL
+        suffixes = count(1)
+        while self._original_name in columns:
+            self._original_name = f"{ORIGINAL}_{next(suffixes)}"
+        self._nested = [name for name, column in columns.items() if column.is_nested]
+        for name, column in columns.items():
+            if description := column.describe_text_cells():
                 warn(f"the column {name!r} {description}")
+        self.date_readers = _create_date_readers(columns, order_of_format(options.time_format))
+        self._respellers = _choose_respellers(columns, self.date_readers, delimiter, options)
 
-    def encode(self, cells: Sequence[str]) -> bytes:
-        fields = self._to_fields(cells)
-        if not self._nested:
-            return msgspec.json.encode(fields)
-        nested = {name: _nest(fields[name]) for name in self._nested if name in fields}
-        return msgspec.json.encode(fields | nested)
+    def name_cells(self, cells: Sequence[str]) -> dict[str, str]:
+        row = dict(zip(self._names, cells, strict=False))
+        row.pop("", None)
+        return row
 
-    def encode_variants(self, cells: Sequence[str]) -> Iterator[bytes]:
-        """Yield the messages that the row can become, with each JSON cell nested or as text."""
-        fields = self._to_fields(cells)
-        nested = {name: _nest(cell) for name, cell in fields.items()}
-        varied = [name for name in fields if isinstance(nested[name], msgspec.Raw)]
-        choices = [(nested[name], fields[name]) for name in varied[:_VARIED_CELLS_MAX]]
+    def encode(self, row: dict[str, str]) -> bytes:
+        values: dict[str, object] = dict(row)
+        for name in self._nested:
+            if name in row:
+                values[name] = _nest_or_keep(row[name])
+        if "" in row.values():
+            values |= {name: None for name, cell in row.items() if not cell}
+        original = {}
+        for name, respell in self._respellers.items():
+            if (cell := row.get(name)) and (plain := respell(cell)) != cell:
+                values[name] = plain
+                original[name] = cell
+        if original:
+            values[self._original_name] = original
+        return msgspec.json.encode(values)
+
+    def identify(self, row: dict[str, str]) -> bytes:
+        """Return a text that equal rows share, whatever the order of columns or the empty ones."""
+        cells = list(map(row.get, self._sorted_names))
+        return "\0".join([*compress(self._sorted_names, cells), *filter(None, cells)]).encode()
+
+    def encode_as_written(self, row: dict[str, str]) -> bytes:
+        """Return the message that release 1 made of the row, and whose hash its states have."""
+        nested = {name: _nest_or_keep(row[name]) for name in self._nested if name in row}
+        return msgspec.json.encode(row | nested)
+
+    def encode_variants(self, row: dict[str, str]) -> Iterator[bytes]:
+        """Yield what `encode_as_written` can give, with each JSON cell nested or as text."""
+        nested = {name: _nest_or_keep(cell) for name, cell in row.items()}
+        varied = [name for name in row if isinstance(nested[name], msgspec.Raw)]
+        choices = [(nested[name], row[name]) for name in varied[:_VARIED_CELLS_MAX]]
         for values in product(*choices):
             variant = nested | dict(zip(varied, values, strict=False))
             yield msgspec.json.encode(variant)
             if self._generated_names:  # Another file may have had no value in an unnamed column.
-                kept = (
-                    name for name in variant if fields[name] or name not in self._generated_names
-                )
+                kept = (name for name in variant if row[name] or name not in self._generated_names)
                 yield msgspec.json.encode({name: variant[name] for name in kept})
-
-    def _to_fields(self, cells: Sequence[str]) -> dict[str, str]:
-        fields = dict(zip(self.names, cells, strict=False))
-        fields.pop("", None)
-        return fields
 
 
 def _name_columns(
-    header: Sequence[str], contents: Sequence[ColumnContent], warn: Callable[[str], None]
+    header: Sequence[str], surveys: Sequence[ColumnSurvey], warn: Callable[[str], None]
 ) -> list[str]:
     """Name repeated and unnamed columns like DuckDB, without taking another column's name."""
     names = list(header)
     taken = set(header)
+    seen = set()
+    suffixes: defaultdict[str, Iterator[int]] = defaultdict(lambda: count(1))
     for index, given in enumerate(header):
-        needs_name = header.index(given) < index if given else not contents[index].is_empty
+        needs_name = given in seen if given else not surveys[index].is_empty
+        seen.add(given)
         if needs_name:
             name = stem = given or f"column{index}"
-            suffixes = count(1)
             while name in taken:
-                name = f"{stem}_{next(suffixes)}"
+                name = f"{stem}_{next(suffixes[stem])}"
             taken.add(name)
             names[index] = name
             cause = f"repeats the name {given!r}" if given else "has no name"
@@ -134,6 +120,72 @@ def _name_columns(
     return names
 
 
-def _nest(cell: str) -> msgspec.Raw | str:
-    value = compact_json(cell) if cell.lstrip().startswith(("{", "[")) else None
+def _create_date_readers(
+    columns: Mapping[str, ColumnSurvey], given: DateOrder | None
+) -> dict[str, DateReader]:
+    """A column that shows no order takes that of the other columns with the same separator."""
+    readers = {name: DateReader(given) for name in columns}
+    separators = {}
+    shown: defaultdict[str, set[DateOrder]] = defaultdict(set)
+    for name, column in columns.items():
+        for date in column.dates:
+            readers[name].observe(date)
+            separators[name] = date.separator
+        if len(readers[name].orders) == 1 and column.has_dates(name):
+            shown[separators[name]] |= readers[name].orders
+    for name, separator in separators.items():
+        if len(shown[separator]) == 1 and given is None:
+            readers[name].prefer(*shown[separator])
+    return readers
+
+
+def _choose_respellers(
+    columns: Mapping[str, ColumnSurvey],
+    date_readers: Mapping[str, DateReader],
+    delimiter: str,
+    options: ImportOptions,
+) -> dict[str, Callable[[str], str]]:
+    for name in options.text:
+        if name not in columns:
+            known = ", ".join(columns)[:200]
+            raise ValueError(f"the table has no column {name!r} for --text; it has {known}")
+    kept = set(options.text)
+    candidates = {name: column for name, column in columns.items() if name not in kept}
+    file_marks: set[str] = set()
+    for column in candidates.values():
+        if column.has_numbers:
+            file_marks |= column.amounts.shown_marks(delimiter)
+    respellers: dict[str, Callable[[str], str]] = {}
+    for name, column in candidates.items():
+        try:
+            if column.has_dates(name):
+                for date in filter(is_usual_date, column.dates):
+                    date_readers[name].to_iso(date)
+                respellers[name] = partial(_respell_date, date_readers[name])
+            elif column.has_numbers and (
+                mark := column.amounts.decimal_mark(delimiter, file_marks, options.decimal)
+            ):
+                respellers[name] = partial(respell_amount, mark=mark)
+        except ValueError as error:
+            advice = f"To keep its cells as they are, add --text {shlex.quote(name)}"
+            raise ValueError(f"the column {name!r} is ambiguous: {error}. {advice}") from error
+    return respellers
+
+
+@lru_cache(maxsize=4096)
+def _respell_date(reader: DateReader, cell: str) -> str:
+    if (parts := split_date(cell)) is None or not is_usual_date(parts[0]):
+        return cell
+    date, clock = parts
+    iso = reader.to_iso(date)
+    if iso is None or iso == str(date):
+        return cell
+    if not clock:
+        return iso
+    time = iso_clock(clock)
+    return cell if time is None else f"{iso}T{time}"
+
+
+def _nest_or_keep(cell: str) -> msgspec.Raw | str:
+    value = nest(cell)
     return cell if value is None else msgspec.Raw(value)

@@ -4,25 +4,31 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from replog.http.bodies.json_text import escape_lone_surrogates
+from replog.importer.source import SourceRecord
 
 _WALK_DEPTH_MAX: Final = 8
 _STRING_OR_BRACE: Final = re.compile(rb'("(?:[^"\\]++|\\.)*+")(\s*:)?|[{}]')
+_STRING_OR_NAN: Final = re.compile(rb'("(?:[^"\\]++|\\.)*+")|NaN|-?Infinity')
 _decode_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def decode_fields(message: bytes) -> dict[str, msgspec.Raw]:
-    """Return the JSON text of each field of an object. Any other message has no fields."""
+    """Return the JSON text of each field of an object. Any other message has no fields.
+
+    NaN and Infinity are returned as null.
+    """
     with suppress(msgspec.DecodeError, RecursionError):
         return _decode_fields(message)
+    valid = _STRING_OR_NAN.sub(lambda token: token[1] or b"null", message)
     with suppress(msgspec.DecodeError, RecursionError):
-        return _decode_fields(escape_lone_surrogates(message))
+        return _decode_fields(escape_lone_surrogates(valid))
     return {}
 
 
@@ -55,16 +61,43 @@ def rename_field(message: bytes, name: str, new_name: str) -> bytes:
     return _STRING_OR_BRACE.sub(replace, message)
 
 
-def field_text(fields: Mapping[str, msgspec.Raw], path: str, option: str) -> str:
-    """Return the text or number that `option` names, or raise `ValueError`."""
-    value = find_field(fields, path)
-    if value is None:
-        known = f"its fields are {', '.join(fields)[:200]}" if fields else "it has no JSON fields"
-        raise ValueError(f"the record has no field {path!r} for {option}; {known}")
-    if value in {b"null", b'""'} or value.startswith((b"{", b"[")):
-        shown = "empty" if value == b'""' else value.decode()[:40]
-        raise ValueError(f"the field {path!r} is {shown}, but {option} needs text or a number")
-    return msgspec.json.decode(value, type=str) if value.startswith(b'"') else value.decode()
+class RecordFields:
+    """The fields of a record as they are written in the file. JSON is decoded only if needed."""
+
+    def __init__(self, record: SourceRecord) -> None:
+        self._record = record
+        self._decoded: dict[str, msgspec.Raw] | None = None
+
+    @property
+    def decoded(self) -> dict[str, msgspec.Raw]:
+        if self._decoded is None:
+            self._decoded = decode_fields(self._record.message)
+        return self._decoded
+
+    @property
+    def names(self) -> Collection[str]:
+        """The names of the top-level fields."""
+        return self._record.row or self.decoded
+
+    def has(self, path: str) -> bool:
+        if path in self.names:
+            return True
+        return "." in path and find_field(self.decoded, path) is not None
+
+    def text(self, path: str, option: str) -> str:
+        """Return the text or number that `option` names, or raise `ValueError`."""
+        cell = self._record.row.get(path) if self._record.row else None
+        if cell and not cell.lstrip().startswith(("{", "[")):
+            return cell
+        value = b'""' if cell == "" else find_field(self.decoded, path)
+        if value is None:
+            names = ", ".join(self.names)[:200]
+            known = f"its fields are {names}" if names else "it has no JSON fields"
+            raise ValueError(f"the record has no field {path!r} for {option}; {known}")
+        if value in {b"null", b'""'} or value.startswith((b"{", b"[")):
+            shown = "empty" if value == b'""' else value.decode()[:40]
+            raise ValueError(f"the field {path!r} is {shown}, but {option} needs text or a number")
+        return msgspec.json.decode(value, type=str) if value.startswith(b'"') else value.decode()
 
 
 def find_field(fields: Mapping[str, msgspec.Raw], path: str) -> bytes | None:

@@ -32,23 +32,28 @@ _WRAPPED_SHARE_MIN: Final = 0.8
 
 
 def _refuse_constant(name: str) -> NoReturn:
-    raise ValueError(f"JSON has no {name}; write null or a string")
+    raise ValueError(name)
 
 
 # The hooks discard the values, which saves memory and accepts integers of any length.
-_validator: Final = json.JSONDecoder(
+_validator: Final = json.JSONDecoder(object_pairs_hook=len, parse_int=len, parse_float=len)
+_strict_validator: Final = json.JSONDecoder(
     object_pairs_hook=len, parse_int=len, parse_float=len, parse_constant=_refuse_constant
 )
 
 
-def compact_json(text: str) -> bytes | None:
-    """Return one JSON value without white space, or None if `text` is not one."""
+def compact_json(text: str, *, allows_nan: bool = True) -> bytes | None:
+    """Return one JSON value without white space, or None if `text` is not one.
+
+    Args:
+        allows_nan: accept NaN and Infinity, which Python writes and a search reads.
+    """
     try:
         try:
             return msgspec.json.format(text.encode(), indent=-1)
         except msgspec.DecodeError:
-            # JSON allows the escape of a lone surrogate, but msgspec does not.
-            _validator.decode(text)
+            # msgspec also refuses the escape of a lone surrogate, which JSON allows.
+            (_validator if allows_nan else _strict_validator).decode(text)
             return _STRING_OR_SPACE.sub(r"\1", text).encode()
     except (ValueError, RecursionError):
         return None
@@ -128,8 +133,6 @@ class _JsonScanner:
                 is_open_string = error.msg.startswith("Unterminated string")
                 if (error.pos < safe_end and not is_open_string) or not self._read_more():
                     raise self._syntax_error(error, is_open_string=is_open_string) from error
-            except ValueError as error:
-                raise self._source.error(self.line, str(error)) from error
             except RecursionError as error:
                 raise self._source.error(self.line, "the JSON is nested too deeply") from error
             else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 
@@ -28,18 +29,42 @@ class ImportOptions:
     encoding: str | None = None
     delimiter: str | None = None
     header_line: int | None = None
-    # These stay last, for `without_time_options`.
+    # `without_time_options` removes everything from here on.
     time: str | None = None
     time_format: str | None = None
     time_zone: str | None = None
+    decimal: str | None = None
+    text: tuple[str, ...] = ()
 
     def as_arguments(self) -> str:
-        """Return the options as on a command line. States store and compare this text."""
-        return " ".join(
-            f"--{name.replace('_', '-')} {shlex.quote(str(value))}"
-            for name, value in asdict(self).items()
-            if value is not None
-        )
+        """Return the options as on a command line. States store and compare this text.
+
+        It omits the `spelling_arguments`. A new file may need those, and adding them to a command
+        must not make the command's earlier files look changed.
+        """
+        names = (name for name in asdict(self) if name not in self._spelling_names())
+        return self._format(names)
+
+    def spelling_arguments(self) -> str:
+        """Return the options that only determine how the cells of a table are respelled."""
+        return self._format(self._spelling_names())
+
+    def _spelling_names(self) -> tuple[str, ...]:
+        return ("decimal", "text") if self.time else ("time_format", "decimal", "text")
+
+    def _format(self, names: Iterable[str]) -> str:
+        arguments = []
+        for name in names:
+            given = getattr(self, name)
+            for value in given if isinstance(given, tuple) else [given]:
+                if value is not None:
+                    arguments += [f"--{name.replace('_', '-')}", str(value)]
+        return shlex.join(arguments)
+
+
+def is_same_import(earlier: str, arguments: str) -> bool:
+    """Compare results of `as_arguments`. Release 1 assumed UTC if no zone was given."""
+    return earlier in {arguments, arguments.removesuffix(" --time-zone UTC")}
 
 
 def without_time_options(arguments: str) -> str:

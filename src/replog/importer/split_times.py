@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
 from difflib import get_close_matches
 from typing import Final
 
-import msgspec
-
-from replog.importer.fields import field_text, find_field, walk_fields
-from replog.importer.times import is_date
+from replog.importer.columns import ORIGINAL
+from replog.importer.dates import is_date
+from replog.importer.fields import RecordFields, walk_fields
 
 SPLIT_CHECK_RECORDS: Final = 10
 """Only this many records of a file are checked, because a check decodes every field."""
 
 _VALUE_BYTES_MAX: Final = 50
+_PAIRED_FIELDS_MAX: Final = 20
+"""Each clock is compared with each date."""
 _CLOCK: Final = re.compile(r"(?:[01]?\d|2[0-4]):[0-5]?\d(?::[\d.,:]+)?(?:\s?[-+A-Za-z].{0,12})?")
 _CLOCK_WITHOUT_COLONS: Final = re.compile(r"\d\d?(?:[-.h]?[0-5]\d){0,2}(?:\s?[AaPp][Mm])?")
 _MIDNIGHT: Final = re.compile(r"[T ](?:0?0:00[:.0]*|12:00[:.0]* AM)$")
@@ -24,14 +24,14 @@ _MIDNIGHT: Final = re.compile(r"[T ](?:0?0:00[:.0]*|12:00[:.0]* AM)$")
 _DURATION_NAME: Final = re.compile(r"duration|elapsed|length|taken|spent|offset", re.IGNORECASE)
 
 
-def time_text(fields: Mapping[str, msgspec.Raw], paths: str) -> str:
+def time_text(fields: RecordFields, paths: str) -> str:
     """Return the text of the fields that `--time` names, or raise `ValueError`.
 
     `+` joins fields with a space, unless it is part of a field's name.
     """
-    if "+" not in paths or find_field(fields, paths) is not None:
-        return field_text(fields, paths, "--time")
-    first, *others = (field_text(fields, path, "--time").strip() for path in paths.split("+"))
+    if "+" not in paths or fields.has(paths):
+        return fields.text(paths, "--time")
+    first, *others = (fields.text(path, "--time").strip() for path in paths.split("+"))
     if others[0][:1].isdigit():
         first = _MIDNIGHT.sub("", first)
         if ":" in first:  # The second clock would be read as an offset.
@@ -44,7 +44,7 @@ def find_split_times(message: bytes) -> dict[str, str]:
     dates = []
     clocks = []
     for keys, raw in walk_fields(message):
-        if len(raw) > _VALUE_BYTES_MAX:
+        if len(raw) > _VALUE_BYTES_MAX or keys[0].startswith(ORIGINAL):
             continue
         path = ".".join(keys)
         text = (json.loads(raw) if raw.startswith(b'"') else raw.decode()).strip()
@@ -53,9 +53,9 @@ def find_split_times(message: bytes) -> dict[str, str]:
         elif _holds_clock(keys[-1], text):
             clocks.append(path)
     pairs = {}
-    for clock in clocks:
+    for clock in clocks[:_PAIRED_FIELDS_MAX]:
         likely_name = clock.replace("time", "date").replace("Time", "Date")
-        for date in get_close_matches(likely_name, dates, n=1, cutoff=0):
+        for date in get_close_matches(likely_name, dates[:_PAIRED_FIELDS_MAX], n=1, cutoff=0):
             if date == likely_name or date not in pairs:
                 pairs[date] = clock
     return pairs

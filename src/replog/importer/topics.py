@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 from replog.client.arguments.topics import validate_topic
-from replog.importer.fields import decode_fields, field_text
+from replog.importer.fields import RecordFields
 
 _PLACEHOLDER: Final = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")
 
@@ -21,12 +21,11 @@ class TopicTemplate:
         self._text = text
         self._is_constant = _PLACEHOLDER.search(text) is None
 
-    def render(self, message: bytes) -> str:
+    def render(self, fields: RecordFields) -> str:
         if self._is_constant:
             return self._text
-        fields = decode_fields(message)
         topic = _PLACEHOLDER.sub(
-            lambda match: field_text(fields, match[1], "--topic") if match[1] else match[0][0],
+            lambda match: fields.text(match[1], "--topic") if match[1] else match[0][0],
             self._text,
         )
         return validate_topic(topic)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections import Counter
+from collections.abc import Iterable
 from typing import Final
 
 from replog.cli.nodes.node_client import Endpoints
@@ -58,14 +59,16 @@ class ImportPreview:
         self._first_entries: list[NewEntry] = []
         self._count = 0
 
-    def add(self, reader: EntryReader) -> None:
-        for entry in reader:
+    def add(self, reader: EntryReader, entries: Iterable[NewEntry]) -> None:
+        count = 0
+        for entry in entries:
+            count += 1
             if len(self._topics) < _COUNTED_TOPICS_MAX or entry.topic in self._topics:
                 self._topics[entry.topic] += 1
             if len(self._first_entries) < _SHOWN_ENTRIES:
                 self._first_entries.append(entry)
-        self._count += reader.count
-        records = format_count(reader.count, "record")
+        self._count += count
+        records = format_count(count, "record")
         self._files.append(f"{reader.source.name}: {reader.description}, {records}")
 
     def print(self) -> None:
@@ -90,6 +93,7 @@ def suggest_search(entry: NewEntry, endpoints: Endpoints) -> str:
     conditions = []
     for pattern in (r'"([^\W\d][\w.@/-]{0,39})"', r'"?(\w{1,40})"?'):
         for name, raw in decode_fields(entry.message).items():
-            if name.isidentifier() and (value := re.fullmatch(pattern, bytes(raw).decode())):
+            value = re.fullmatch(pattern, bytes(raw).decode())
+            if name.isidentifier() and value and value[0] != "null":
                 conditions.append(f"{name}={value[1]}")
     return endpoints.suggest("get", topic=entry.topic, where=conditions[:1], last=5)

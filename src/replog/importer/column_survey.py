@@ -1,0 +1,195 @@
+"""Finds out what a column of a table holds: JSON, amounts, dates or other text.
+
+Cells arrive in batches, and are judged by their shape, in which the digits are nines. A column has
+few shapes, so most cells cost no Python call.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import lru_cache
+from itertools import compress, islice
+from typing import Final, NamedTuple
+
+from replog.importer.amounts import AmountSurvey, CellKind, classify_amount
+from replog.importer.dates import WrittenDate, read_date, split_date
+from replog.importer.json_records import compact_json
+
+_NULL_SPELLINGS: Final = {
+    b"null", b"(null)", b"<null>", b"[null]", b"\\n", b"none", b"nil", b"undefined", b"nan", b"na",
+    b"<na>", b"n/a", b"#n/a", b"-",
+}  # fmt: skip
+"""They are in lower case, including PostgreSQL's `\\N`."""
+_SHOWN_LINES: Final = 5
+_TO_SHAPE: Final = bytes.maketrans(b"012345678\xff", b"9999999990")
+_MAY_BE_VALUE: Final = re.compile(rb"(?=.{1,80}\Z)(?![09]*[a-f][09a-f]{7})[^09]{0,24}[09]")
+"""Rules out sentences and hashes before they are classified one by one."""
+_MAY_BE_NULL: Final = re.compile(rb"\s*[-<>()\[\]\\/#A-Za-z]{0,9}\s*")
+_MAY_BE_JSON: Final = re.compile(rb"\s*[{\[]")
+_ISO_DATE: Final = re.compile(r"\s*\d{4}-\d\d-\d\d")
+_CODE_NAME: Final = re.compile(
+    r"(?:version|release|build|code|account|number|(?<![a-z])(?:id|no|nr))\W*$", re.IGNORECASE
+)
+
+
+@dataclass(slots=True)
+class _CellTally:
+    count: int = 0
+    first_lines: list[int] = field(default_factory=list)
+
+    def add(self, lines: Sequence[int], is_selected: Sequence[bool]) -> None:
+        self.count += sum(is_selected)
+        missing = _SHOWN_LINES - len(self.first_lines)
+        self.first_lines += islice(compress(lines, is_selected), missing)
+
+    def describe_lines(self) -> str:
+        others = self.count - len(self.first_lines)
+        lines = ", ".join(map(str, self.first_lines)) + (f" and {others} more" if others else "")
+        return f"line {lines}" if self.count == 1 else f"lines {lines}"
+
+
+class _Shape(NamedTuple):
+    kind: CellKind
+    currency: str
+    is_iso_date: bool
+    may_be_other_date: bool
+
+
+@lru_cache(maxsize=4096)
+def _classify(shape: bytes) -> _Shape:
+    text = shape.decode()
+    is_iso_date = _ISO_DATE.match(text) is not None
+    may_be_other_date = not is_iso_date and split_date(text) is not None
+    return _Shape(*classify_amount(text), is_iso_date, may_be_other_date)
+
+
+def _to_shapes(cells: Sequence[str]) -> list[bytes]:
+    """A leading zero stays, because 0.125 has no thousands. A source cannot contain a NUL."""
+    joined = ("\0" + "\0".join(cells)).encode()
+    marked = joined.replace(b"\x000", b"\0\xff").replace(b"\0-0", b"\0-\xff")
+    return marked.translate(_TO_SHAPE).split(b"\0")[1:]
+
+
+class ColumnSurvey:
+    """The content of one column.
+
+    Attributes:
+        dates: the number of cells with each valid date that is not ISO.
+    """
+
+    def __init__(self) -> None:
+        self._json = _CellTally()
+        self._null = _CellTally()
+        self._text = _CellTally()
+        self._number_count = 0
+        self._iso_date_count = 0
+        self._variety = 0
+        """The number of cells that are neither empty nor null. A placeholder such as `pending`
+        counts once in a batch, so that it does not outweigh the values beside it."""
+        self.amounts = AmountSurvey()
+        self.dates: Counter[WrittenDate] = Counter()
+
+    def add(self, lines: Sequence[int], cells: Sequence[str]) -> None:
+        shapes = _to_shapes(cells)
+        counts = Counter(shapes)
+        texts = self._tally(lines, cells, shapes, set(counts))
+        self._variety += len(texts)
+        values = set(filter(_MAY_BE_VALUE.match, texts))
+        if len(values) < len(texts):
+            self.amounts.examples.setdefault(CellKind.TEXT, "")
+        date_shapes = set()
+        for shape in filter(values.__contains__, counts):
+            found = _classify(shape)
+            self._variety += counts[shape] - 1
+            if found.kind not in {CellKind.TEXT, CellKind.NUMBER_AND_UNIT}:
+                self._number_count += counts[shape]
+            if found.kind not in self.amounts.examples:
+                index = shapes.index(shape)
+                self.amounts.examples[found.kind] = f"{cells[index]!r} on line {lines[index]}"
+            if found.currency:
+                self.amounts.currencies.add(found.currency)
+            if found.is_iso_date:
+                self._iso_date_count += counts[shape]
+            if found.may_be_other_date:
+                date_shapes.add(shape)
+        if date_shapes:
+            self._add_dates(Counter(compress(cells, map(date_shapes.__contains__, shapes))))
+
+    def _tally(
+        self, lines: Sequence[int], cells: Sequence[str], shapes: list[bytes], distinct: set[bytes]
+    ) -> set[bytes]:
+        """Count JSON, nulls and text. Return the shapes that are neither empty nor null."""
+        short = list(filter(_MAY_BE_NULL.fullmatch, distinct))
+        nulls = {shape for shape in short if shape.strip().lower() in _NULL_SPELLINGS}
+        texts = distinct - nulls - {shape for shape in short if not shape.strip()}
+        if nulls:
+            self._null.add(lines, list(map(nulls.__contains__, shapes)))
+        is_text = list(map(texts.__contains__, shapes))
+        if bracketed := set(filter(_MAY_BE_JSON.match, distinct)):
+            is_json = [False] * len(cells)
+            for index in compress(range(len(cells)), map(bracketed.__contains__, shapes)):
+                if is_text[index] and nest(cells[index]):
+                    is_json[index] = True
+                    is_text[index] = False
+            self._json.add(lines, is_json)
+        self._text.add(lines, is_text)
+        return texts
+
+    def _add_dates(self, counts: Counter[str]) -> None:
+        for cell, count in counts.items():
+            if (parts := split_date(cell)) and read_date(parts[0]):
+                self.dates[parts[0]] += count
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self._json.count or self._null.count or self._text.count)
+
+    @property
+    def is_nested(self) -> bool:
+        return self._json.count >= max(self._text.count, 1)
+
+    @property
+    def has_numbers(self) -> bool:
+        return 2 * self._number_count >= max(self._variety, 1)
+
+    def has_dates(self, name: str) -> bool:
+        """Return whether the column `name` holds dates, of which some are not ISO."""
+        is_code = _CODE_NAME.search(name) is not None
+        count = sum(
+            count
+            for date, count in self.dates.items()
+            if is_usual_date(date) and not (is_code and date.separator in ".-")
+        )
+        return count > 0 and 2 * (count + self._iso_date_count) >= self._variety
+
+    def describe_text_cells(self) -> str | None:
+        """Say which cells stay text, if the column has any JSON."""
+        if self.is_nested:
+            kinds = {"malformed JSON or other values": self._text, "spellings of null": self._null}
+            kept = [
+                f"{kind} ({cells.describe_lines()})" for kind, cells in kinds.items() if cells.count
+            ]
+            return f"is nested, but its {' and '.join(kept)} stay text" if kept else None
+        if self._json.count:
+            return f"is mostly text, so its JSON stays text too ({self._json.describe_lines()})"
+        return None
+
+
+def is_usual_date(date: WrittenDate) -> bool:
+    """Tell a date from a version or a code that is valid as one, such as 1.2.3000 or 2026.1.2."""
+    if not any(iso.startswith(("19", "20", "9999")) for iso in read_date(date).values()):
+        return False
+    if date.separator == "/" or not (date.first + date.second).isdigit() or len(date.third) == 4:
+        return True
+    if date.separator == "-" and not date.has_short_year:
+        return True
+    is_padded = min(map(len, (date.first, date.second, date.third))) == 2
+    return is_padded and date.separator != " "
+
+
+def nest(cell: str) -> bytes | None:
+    """Return the JSON object or array in `cell`. One with NaN would make the entry invalid JSON."""
+    return compact_json(cell, allows_nan=False) if cell.lstrip().startswith(("{", "[")) else None

@@ -1,0 +1,133 @@
+"""Tells the records of a table from the notes, balances and totals above and below them.
+
+Only rows at the two ends are judged, so a damaged row between records always stops the import.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final
+
+from replog.importer.amounts import read_amount
+from replog.importer.dates import ANY_DATE
+
+EDGE_ROWS: Final = 50
+"""This many rows at each end of a table are compared with one another."""
+
+_TOTAL: Final = (
+    r"(?:(?:sub)?total[es]?|totaal|sum|summ[ae]|gesamt\w*|\w*saldo|solde|balance|合计|合計|итого)"
+)
+_TOTAL_LABEL: Final = re.compile(rf"(?:\w+ )?{_TOTAL} ?:?", re.IGNORECASE)
+_TOTAL_WORD: Final = re.compile(rf"\b{_TOTAL}\b", re.IGNORECASE)
+_WORDS: Final = re.compile(r"[^\W\d]{2}\S* +\S")
+_UNIT_OR_PLACEHOLDER: Final = re.compile(r"[A-Z]{3}|\W{1,3}")
+
+
+@dataclass(slots=True)
+class TableRow:
+    line: int
+    cells: list[str]
+    follows_empty_row: bool
+
+    @property
+    def filled_columns(self) -> list[int]:
+        return [column for column, cell in enumerate(self.cells) if cell.strip()]
+
+    @property
+    def distinct_count(self) -> int:
+        return len({cell.strip() for cell in self.cells} - {""})
+
+    def find(self, pattern: re.Pattern[str]) -> str | None:
+        """Return the start of the first cell that matches."""
+        return next(filter(pattern.search, (cell.strip()[:100] for cell in self.cells)), None)
+
+
+class RowRole(Enum):
+    RECORD = auto()
+    """This includes a damaged record."""
+    NO_RECORD = auto()
+    UNCLEAR = auto()
+
+
+class TableEdge:
+    """The rows at one end of a table.
+
+    Args:
+        width: the number of cells that a record needs.
+        may_break_lines: a line break in a cell may be unquoted, so that its rest looks like a note.
+    """
+
+    def __init__(self, rows: Sequence[TableRow], width: int, *, may_break_lines: bool) -> None:
+        self._width = width
+        self._may_break_lines = may_break_lines
+        complete = [row for row in rows if len(row.cells) >= width and len(row.filled_columns) > 1]
+        dated = [row for row in complete if any(map(_is_time, row.cells))]
+        self._date_columns = {
+            column for row in dated for column, cell in enumerate(row.cells) if _is_time(cell)
+        }
+        records = dated or complete
+        self._used_columns = {column for row in records for column in row.filled_columns}
+        self._starts_with_digit = bool(records) and all(
+            row.cells[0].lstrip()[:1].isdigit() for row in records
+        )
+        is_spaced = any(row.follows_empty_row for row in records)
+        gaps = [row.line for row in rows if row.follows_empty_row]
+        self._footer_line = gaps[0] if gaps and records and not is_spaced else None
+        if records and gaps and gaps[0] < records[-1].line:
+            self._footer_line = None
+
+    def judge(self, row: TableRow, *, is_below: bool) -> RowRole:
+        """Return the role of a row that has no record between it and the end of the table."""
+        if self._width == 1 or any(map(_is_time, row.cells)):
+            return RowRole.RECORD
+        if self._is_note(row):
+            return RowRole.NO_RECORD
+        filled = {column: row.cells[column].strip() for column in row.filled_columns}
+        if len(row.cells) < self._width:
+            return RowRole.RECORD
+        if self._date_columns and self._used_columns.isdisjoint(filled):
+            return RowRole.NO_RECORD  # It has only a balance or a disclaimer.
+        if any(_is_total_label(filled.get(column, "")) for column in self._date_columns):
+            return RowRole.NO_RECORD
+        amounts = [cell for cell in filled.values() if _is_amount(cell)]
+        labels = [
+            cell
+            for cell in filled.values()
+            if not (_is_amount(cell) or _UNIT_OR_PLACEHOLDER.fullmatch(cell))
+            or _TOTAL_LABEL.fullmatch(cell)
+        ]
+        if not amounts:
+            return RowRole.RECORD
+        if len(labels) == 1 and _TOTAL_LABEL.fullmatch(labels[0]):
+            if self._date_columns:
+                return RowRole.NO_RECORD
+            return RowRole.UNCLEAR if is_below else RowRole.RECORD
+        may_be_sums = is_below and self._date_columns and not labels and 0 not in filled
+        return RowRole.UNCLEAR if may_be_sums else RowRole.RECORD
+
+    def _is_note(self, row: TableRow) -> bool:
+        """A note starts with words, and cannot be the start of a record that was cut off."""
+        first = row.cells[0].strip()
+        is_alone = row.filled_columns == [0]
+        if not (is_alone or len(row.cells) < self._width):
+            return False
+        differs = self._starts_with_digit and not first[:1].isdigit()
+        has_words = _WORDS.search(first) is not None
+        if self._footer_line is not None and row.line >= self._footer_line:
+            return differs or (is_alone and has_words)
+        return differs and is_alone and has_words and not self._may_break_lines
+
+
+def _is_time(cell: str) -> bool:
+    return ANY_DATE.match(cell.lstrip()) is not None
+
+
+def _is_total_label(cell: str) -> bool:
+    return _TOTAL_WORD.search(cell) is not None
+
+
+def _is_amount(cell: str) -> bool:
+    return any(read_amount(cell, mark) for mark in ".,")

@@ -1,0 +1,148 @@
+"""A table's amounts and dates are respelled, kept as text, or refused as ambiguous."""
+
+import csv
+import io
+import json
+
+import pytest
+
+from replog.importer.source import InputError
+
+
+@pytest.fixture
+def column(read):
+    def column(cells, name="value", delimiter=",", **options):
+        """Return the stored values, after checking that each cell's text is stored too."""
+        csv.writer(text := io.StringIO(), delimiter=delimiter).writerows(
+            [("row", name), *enumerate(cells)]
+        )
+        rows = [*map(json.loads, read(text.getvalue(), name="table.csv", **options))]
+        assert [row.get("@original", row)[name] or "" for row in rows] == cells
+        return [row[name] for row in rows]
+
+    return column
+
+
+@pytest.mark.parametrize(
+    ("cell", "number"),
+    [
+        ("12,400.00", "12400.00"),
+        ("1.200,50", "1200.50"),
+        ("1,23,456.00", "123456.00"),
+        ("CHF 1'200.50", "1200.50"),
+        ("1\u202f200,50\xa0€", "1200.50"),
+        ("-36,99", "-36.99"),
+        ("36,99", "36.99"),
+        ("-0,125 €", "-0.125"),
+        ("($1,050.00)", "-1050.00"),
+        ("- $50.00", "-50.00"),
+        ("500.00-", "-500.00"),
+        ("\u22125", "-5"),
+        ("$1,200", "1200"),
+        ("$.50", "0.50"),
+        ("R$ 1.200,50", "1200.50"),
+        ("1.234.567", "1234567"),
+        ("1 200", "1200"),
+        ("(415)", "-415"),
+        ("12.5%", "12.5"),
+        (" 950.00 ", "950.00"),
+    ],
+)
+def test_formatted_amount_among_numbers_becomes_a_plain_decimal(column, cell, number):
+    assert column(["7", cell, "", "N/A"]) == ["7", number, None, "N/A"]
+
+
+@pytest.mark.parametrize(
+    "cells",
+    [
+        ["+120.00", "-5.5", "1e-05", "1.234", "007"],
+        ["1.10", "3.11", "22.04 LTS", "1.2.3"],
+        ["(415)", "(212)"],
+        ["1-", "3-"],
+        ["612 345 678", "612345679", "+45 123 456"],
+        ["+1.4155550100", "(555) 123-4567"],
+        ["CAD100", "TL 123"],
+        ["10.100.100.100", "192.168.10.200"],
+        ["12.345.678", "23.456.789"],
+        ["22,443,8080", "80"],
+        ["5 kg", "12 kg"],
+        ["paid 1,050.00 today", "$5", "see the invoice"],
+        ["1.2.3000", "1.2.3001"],
+        ["2026.1.2", "2026.10.3"],
+        ["1.2.10", "2.11.12"],
+        ["2026-03-24", "2026-03-24 14:42:00"],
+    ],
+)
+def test_plain_numbers_and_codes_stay_as_written(column, cells):
+    assert column(cells) == cells
+
+
+@pytest.mark.parametrize(("name", "cell"), [("Sort Code", "20-11-12"), ("build", "1.2.2000")])
+def test_code_that_looks_like_a_date_stays_as_written(column, name, cell):
+    assert column([cell], name) == [cell]
+
+
+@pytest.mark.parametrize(
+    ("cells", "values"),
+    [
+        (["03/02/2026", "24/03/2026 14:42"], ["2026-02-03", "2026-03-24T14:42"]),
+        (
+            ["2/3/2026 12:05 AM", "3/24/2026 2:42:07 PM PDT"],
+            ["2026-02-03T00:05", "2026-03-24T14:42:07 PDT"],
+        ),
+        (["03.02.2026", "2026-03-24", "00.00.0000"], ["2026-02-03", "2026-03-24", "00.00.0000"]),
+        (["2/8/19", "2/20/19"], ["2019-02-08", "2019-02-20"]),
+        (["Mar 4, 2026", "4-Mar-26", "2026/3/4", "2026.03.04"], ["2026-03-04"] * 4),
+        (["24/03/2026", *["pending"] * 5], ["2026-03-24", *["pending"] * 5]),
+    ],
+)
+def test_dates_become_iso(column, cells, values):
+    assert column(cells) == values
+
+
+def test_column_takes_the_order_of_day_and_month_from_another_one(read):
+    [message] = read("booked,valued\n24/03/2026,01/04/2026\n")
+    assert json.loads(message)["valued"] == "2026-04-01"
+
+
+@pytest.mark.parametrize(
+    ("cells", "delimiter", "remedy", "options", "last"),
+    [
+        (["950", "12,400"], ",", "--decimal", {"decimal": "."}, "12400"),
+        (["950", "12,400"], ",", "--decimal", {"decimal": ","}, "12.400"),
+        (["950", "12.400"], ";", "--decimal", {"decimal": ","}, "12400"),
+        (["950", "12.400"], ";", "--decimal", {"decimal": "."}, "12.400"),
+        (["3,4", "1,5"], ",", "--decimal", {"decimal": ","}, "1.5"),
+        (["$5.50", "1.200 €"], ",", "--decimal", {}, None),
+        (["5.50", "-5,50"], ",", "two decimal marks", {}, None),
+        (["950.00", "500.00 CR"], ",", "'500.00 CR' on line 3", {}, None),
+        (["950.00", "1 200 Ksh"], ",", "'1 200 Ksh' on line 3", {}, None),
+        (["1,200.00", "12,34.5"], ",", "'12,34.5' on line 3", {}, None),
+        (["$1,200", "$12k"], ",", "line 3", {}, None),
+        (["5,50", "100,-"], ";", "line 3", {}, None),
+        (["3/4/2026"], ",", "--time-format '%m/%d/%Y'", {"time_format": "%m/%d/%Y"}, "2026-03-04"),
+        (["24.03.22"], ",", "--time-format '%d.%m.%y'", {"time_format": "%d.%m.%y"}, "2022-03-24"),
+        (["13/4/2026", "4/13/2026"], ",", "other order", {}, None),
+    ],
+)
+def test_ambiguous_column_is_refused_with_remedies_that_work(
+    column, *, cells, delimiter, remedy, options, last
+):
+    with pytest.raises(InputError, match=f"the column 'value'.*{remedy}.*--text value"):
+        column(cells, delimiter=delimiter)
+    assert column(cells, delimiter=delimiter, text=("value",)) == cells
+    if options:
+        assert column(cells, delimiter=delimiter, **options)[-1] == last
+
+
+def test_last_cell_of_a_long_file_decides_the_decimal_mark(column):
+    assert column(["12,400"] * 40_000 + ["1.000,5"])[0] == "12.400"
+
+
+def test_column_named_original_keeps_its_cells(read):
+    [message] = read("@original,sum\nx,$5\n")
+    assert json.loads(message) == {"@original": "x", "sum": "5", "@original_1": {"sum": "$5"}}
+
+
+def test_respelled_columns_get_no_warning(warnings_of):
+    assert not warnings_of('day,sum\n24/03/2026,"12,400.00"\n')

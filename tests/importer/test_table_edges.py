@@ -1,0 +1,76 @@
+"""The lines around a table are skipped and printed, but a record never is."""
+
+import json
+
+import pytest
+
+from replog.importer.source import InputError
+
+HEADER = "date,ref,amount,balance\n"
+ROWS = "2026-03-01,T1,600.50,\n2026-03-02,T2,700.25,\n"
+BY_PAYEE = "payee,date,amount\nShop,2026-03-01,10.50\nCafe,2026-03-02,4.25\n"
+
+
+@pytest.mark.parametrize("copies", [1, 100])
+@pytest.mark.parametrize(
+    ("above", "below"),
+    [
+        ("", "\n\nDownloaded on 12/03/2025 3:00 pm\n"),
+        ("", "\nPrices are provided, as always, without warranty\nDisclaimer\n"),
+        ("", "End of the statement,,,\n"),
+        ('"Pending items are not listed."\n"Booked items"\n', ""),
+        (",,,0.00\n", ",,,Call us if you find a mistake.\n,,,1300.75\n"),
+        ("", "Transactions Total,,1300.75,\n"),
+        ("", ',Summe,"1.300,75",EUR\n'),
+        ("Opening balance,,5.00,\n", ""),
+    ],
+)
+def test_notes_balances_and_totals_are_skipped_and_printed(read, warnings_of, above, below, copies):
+    content = HEADER + above + ROWS * copies + below
+    for options in ({}, {"time": "date"}):
+        stored = [*map(json.loads, read(content, **options))]
+        assert [row["amount"] for row in stored] == ["600.50", "700.25"] * copies
+    lines = (above + below).replace('"', "").split("\n")
+    shown = [warning.partition("skipped: ")[2] for warning in warnings_of(content)]
+    assert shown == [line.strip(",") for line in lines if line]
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        HEADER + ROWS + ",T3,5.00,\n",
+        HEADER + ",T0,5.00,\n" + ROWS,
+        HEADER + ROWS + "pending,T3,5.00,\n",
+        BY_PAYEE + "Total,2026-03-03,14.75\n",
+        BY_PAYEE + "Total Wine and More,,60.25\n",
+        BY_PAYEE + "Ann Lee,,\n",
+        "id,paid,amount\n1,2026-03-01,5\n2,2026-03-01,6\n3,,11\n",
+    ],
+)
+def test_record_without_a_date_or_with_the_name_total_is_kept(read, content):
+    assert len(read(content)) == 3
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        HEADER + ROWS + "2026-03-0",
+        HEADER + ROWS + "\n2026-03-03,T3",
+        HEADER + ROWS + "A note inside\n" + ROWS,
+        BY_PAYEE + "Acme Corpo",
+        BY_PAYEE.replace("\n", "\n\n") + "Acme Corpo",
+        "id|note\n1|a\n2|two\nlines of text\n",
+    ],
+)
+def test_damaged_row_stops_the_import(read, content):
+    with pytest.raises(InputError, match=r"line [457]: .*cut off"):
+        read(content)
+
+
+@pytest.mark.parametrize(
+    "content", [HEADER + ROWS + ",,1300.75,\n", "payee,amount\nShop,10\nCafe,4\nTotal,14\n"]
+)
+def test_possible_row_of_totals_is_refused_until_a_format_is_given(read, content):
+    with pytest.raises(InputError, match=r"line 4: .*totals.*--format csv"):
+        read(content)
+    assert len(read(content, format="csv")) == 3
