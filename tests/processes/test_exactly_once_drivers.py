@@ -321,6 +321,79 @@ def test_entry_of_a_batch_sees_the_earlier_work_of_a_session(client, sqlite):
     assert sqlite.execute("SELECT message FROM work WHERE n > 1") == [("- 1",), ("a 2",)]
 
 
+class Parcel(orm.declarative_base()):
+    __tablename__ = "work"
+    n = sqlalchemy.Column(sqlalchemy.Integer, primary_key=True)
+    consumer = sqlalchemy.Column(sqlalchemy.Text, default="test")
+    message = sqlalchemy.Column(sqlalchemy.Text)
+
+
+def add_parcel(entry, session):
+    session.add(Parcel(message=entry.message))
+
+
+@pytest.mark.parametrize("batch_size", [1, 10])
+@pytest.mark.parametrize("is_scoped", [False, True])
+def test_session_that_uses_a_second_connection_is_refused_before_any_commit(
+    client, sqlite, postgres, batch_size, is_scoped
+):
+    @contextmanager
+    def scoped():
+        with current.begin():
+            yield current
+
+    sessions = orm.sessionmaker(create_engine(sqlite), binds={Parcel: create_engine(postgres)})
+    current = orm.scoped_session(sessions)
+    with pytest.raises(CheckpointError, match="second connection"):
+        catch_up(client, scoped if is_scoped else sessions.begin, add_parcel, batch_size=batch_size)
+    assert postgres.work("test") == ""
+    assert sqlite.execute("SELECT checkpoint FROM replog_checkpoints") == [("",)]
+
+
+async def test_async_session_that_uses_a_second_connection_is_refused(node_url, postgres):
+    async def handle(entry, session):
+        async with session.begin_nested():
+            add_parcel(entry, session)
+
+    own, other = (create_engine(postgres, create_async_engine) for _ in range(2))
+    async with AsyncClient(node_url) as client:
+        consume = partial(client.consume_exactly_once, "async-binds", handle, until_now=True)
+        sessions = async_sessionmaker(own, binds={Parcel: other})
+        with pytest.raises(CheckpointError, match="second connection"):
+            await within_deadline(consume(transaction=sessions.begin))
+        await within_deadline(consume(transaction=async_sessionmaker(own).begin))
+    assert postgres.work("test") == "ab"
+
+
+def test_session_may_use_savepoints_commit_and_know_another_engine(client, sqlite, postgres):
+    def handle(entry, session):
+        with session.begin_nested():
+            add_parcel(entry, session)
+        session.commit()
+
+    @contextmanager
+    def transaction():
+        with sessions() as session:
+            yield session
+            session.commit()
+
+    engine = create_engine(postgres)
+    unused = sqlalchemy.Table("visits", sqlalchemy.MetaData())
+    sessions = orm.sessionmaker(engine, binds={Parcel: engine, unused: create_engine(sqlite)})
+    catch_up(client, transaction, handle)
+    assert postgres.work("test") == "ab"
+
+
+def test_database_with_the_encoding_sql_ascii_gets_each_entry_once(client, postgres):
+    name = f"ascii_{uuid.uuid4().hex}"
+    postgres.execute(f"CREATE DATABASE {name} ENCODING 'SQL_ASCII' TEMPLATE template0")
+    url = f"{postgres.url.rpartition('/')[0]}/{name}"
+    database = Database(url, partial(psycopg.connect, url, autocommit=True), "SERIAL")
+    for _ in range(2):
+        catch_up(client, partial(psycopg.connect, url), name=name)
+    assert database.execute("SELECT message FROM work ORDER BY n") == [(b"a",), (b"b",)]
+
+
 def test_batch_whose_commit_fails_is_repeated(client, postgres, caplog):
     postgres.execute("ALTER TABLE work ADD UNIQUE (message) DEFERRABLE INITIALLY DEFERRED")
     duplicates = [insertion("a")]
@@ -346,7 +419,7 @@ def test_commit_in_a_batch_is_refused_even_if_it_is_implicit(client, postgres, m
         (postgres, partial(psycopg.connect, postgres.url), "COMMIT"),
         (mysql, mysql_transaction, "CREATE TABLE IF NOT EXISTS other (n INTEGER)"),
     ]:
-        with pytest.raises(CheckpointError, match="has committed in entry 1,"):
+        with pytest.raises(CheckpointError, match="the work of entry 1 may"):
             catch_up(client, transaction, partial(handle, statement=statement), batch_size=10)
         assert database.work("test") == "a"
 
@@ -525,7 +598,7 @@ import sys
 from unittest import TestCase
 from django.conf import settings
 from django.db import connections, transaction
-from replog import Client
+from replog import CheckpointError, Client
 from tests.processes.exactly_once_consumer import set_up_django
 
 def run(alias, statement):
@@ -550,13 +623,12 @@ with TestCase().assertLogs("replog.consume") as logs:
     assert "failed at entry" in str(logs.output), logs.output
     settings.DATABASE_ROUTERS = [object()]
     catch_up("named-alias", lambda: transaction.atomic(using="default"))
-    assert "DATABASE_ROUTERS" not in str(logs.output), logs.output
+with TestCase().assertRaisesRegex(CheckpointError, "using="):
     catch_up("no-alias", transaction.atomic)
-    assert str(logs.output).count("DATABASE_ROUTERS") == 1, logs.output
 """
 
 
-def test_django_replaces_only_broken_aliases_and_warns_once_of_routers(node_url, postgres):
+def test_django_replaces_only_broken_aliases_and_needs_an_alias_with_routers(node_url, postgres):
     command = [sys.executable, "-c", DJANGO_ALIASES_PROGRAM, postgres.url, node_url]
     subprocess.run(command, cwd=ROOT, check=True, timeout=STARTUP_DEADLINE_S)
 
