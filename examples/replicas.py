@@ -76,8 +76,8 @@ def consume_partition(client: Client, name: str, stop: Event) -> None:
         if partition_of(entry) == name:
             handle(entry)
 
-    # With a limit on `tries`, later entries would overtake a failed one.
-    client.consume(name, handle_if_in_partition, tries=None, stop=stop)
+    # Give no `tries`, or later entries would overtake a failed one.
+    client.consume(name, handle_if_in_partition, stop=stop)
 
 
 def announce_presence(client: Client, stop: Event) -> None:

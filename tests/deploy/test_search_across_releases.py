@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from replog import RequestError
+from replog import OptionsChangedError, RequestError
 from tests.support.cluster import MASTER, S1, S2
 from tests.support.previous_release import MixedCluster
 from tests.support.tools import needs
@@ -92,7 +92,7 @@ def test_each_node_applies_its_own_rules_and_never_trusts_the_index_of_the_other
         assert assert_rules(S1) == old_index
 
 
-def test_stored_consumers_resume_under_the_new_rules_or_stop_with_the_cause(tmp_path, caplog):
+def test_stored_consumers_resume_under_the_new_rules_or_stop_with_the_cause(tmp_path):
     filters = {
         "amount": ["amount=100"],
         "day": ["at<=2026-02-28"],
@@ -122,7 +122,6 @@ def test_stored_consumers_resume_under_the_new_rules_or_stop_with_the_cause(tmp_
 
             with pytest.raises(RequestError, match="neither a number"):
                 consume("slip", filters.pop("slip"))
-            caplog.clear()
             after = {name: consume(name, where) for name, where in filters.items()}
             assert after == {
                 "amount": [4, 5, 6],
@@ -131,6 +130,8 @@ def test_stored_consumers_resume_under_the_new_rules_or_stop_with_the_cause(tmp_
                 "zip": [4],
                 "who": [4],
             }
-            assert "filter" not in caplog.text
-            # The refused consumer has kept its offset.
+            # The refused consumer has kept its offset, which its corrected filter must confirm.
+            with pytest.raises(OptionsChangedError, match="set slip --from 4`"):
+                consume("slip", ["amount>=100"])
+            client.set_consumer("slip", 4)
             assert consume("slip", ["amount>=100"]) == [4, 5, 6]

@@ -39,30 +39,63 @@ def run_job(url, name, *options, code="pass", env=None):
 
 
 @pytest.mark.parametrize("options", [[], ["--order-per-topic"]], ids=str)
-def test_fail_on_error_reports_a_deleted_entry_until_it_is_dismissed(url, options):
+def test_job_reports_a_deleted_entry_until_it_is_dismissed(url, options):
     name = f"job-{len(options)}"
     store_failure(url, name, 2)
     for _ in range(2):
-        result = run_job(url, name, "--fail-on-error", *options)
+        result = run_job(url, name, *options)
         assert result.exit_code == ExitCode.ENTRY_FAILED
         assert "deleted 1 failed entry, starting with entry 2" in result.stderr
-    assert run_job(url, name, *options).exit_code == 0
+    assert run_job(url, name, "--no-fail-on-error", *options).exit_code == 0
     assert invoke("consumers", "dismiss", name, "2", "--url", url).exit_code == 0
-    assert run_job(url, name, "--fail-on-error", *options).exit_code == 0
+    assert run_job(url, name, *options).exit_code == 0
 
 
-def test_fail_on_error_reports_a_deleted_entry_if_a_proxy_hides_the_first_id(url, monkeypatch):
+def test_job_reports_a_deleted_entry_if_a_proxy_hides_the_first_id(url, monkeypatch):
     store_failure(url, "proxied", 2)
     monkeypatch.setattr("replog.cli.consuming.deleted_entries.fetch_first_id", lambda _: 1)
-    assert run_job(url, "proxied", "--fail-on-error").exit_code == ExitCode.ENTRY_FAILED
+    assert run_job(url, "proxied").exit_code == ExitCode.ENTRY_FAILED
 
 
-def test_fail_on_error_ignores_a_retained_entry_that_the_filters_exclude(url):
+def test_job_ignores_a_retained_entry_that_the_filters_exclude(url):
     store_failure(url, "narrowed", FIRST_KEPT_ID)
-    assert run_job(url, "narrowed", "--fail-on-error", "--where", "absent=1").exit_code == 0
+    assert run_job(url, "narrowed", "--where", "absent=1").exit_code == 0
     with Client(url) as client:
         [narrowed] = [consumer for consumer in client.consumers() if consumer.name == "narrowed"]
     assert list(narrowed.failed) == [FIRST_KEPT_ID]
+
+
+@pytest.mark.parametrize(
+    ("options", "exit_code", "handled_id"),
+    [
+        ([], ExitCode.ENTRY_FAILED, LAST_ID - 2),
+        (["--fail-on-error"], ExitCode.ENTRY_FAILED, LAST_ID - 2),
+        (["--no-fail-on-error"], 0, LAST_ID - 2),
+        (["--tries", 2], ExitCode.ENTRY_FAILED, LAST_ID),
+        (["--tries", 2, "--no-fail-on-error"], 0, LAST_ID),
+    ],
+    ids=str,
+)
+def test_job_reports_a_failing_entry_and_passes_it_only_with_tries(
+    url, tmp_path, monkeypatch, *, options, exit_code, handled_id
+):
+    monkeypatch.setattr("replog.client.consumer.policies.retry_pause_s", lambda *_: 0.0)
+    name = tmp_path.name
+    command = ["--", "sh", "-c", f"test $REPLOG_ID != {LAST_ID - 1}"]
+    result = invoke("consume", name, "--until-now", *options, "--url", url, *command)
+    assert result.exit_code == exit_code
+    assert f"1 entry failed, starting with entry {LAST_ID - 1}" in result.stderr
+    assert ("later entries were not processed" in result.stderr) is (handled_id < LAST_ID)
+    with Client(url) as client:
+        [consumer] = [consumer for consumer in client.consumers() if consumer.name == name]
+    assert consumer.handled_id == handled_id
+    error = consumer.last_error or consumer.failed[LAST_ID - 1]
+    assert error == "CommandFailedError: exit code 1"
+
+
+@pytest.mark.parametrize("option", ["--fail-on-error", "--no-fail-on-error"])
+def test_exit_code_can_be_chosen_only_for_a_job(url, option):
+    assert invoke("consume", "x", option, "--url", url, "--", "true").exit_code == ExitCode.USAGE
 
 
 def test_command_inherits_the_environment_except_for_the_socket_of_systemd(url, tmp_path):

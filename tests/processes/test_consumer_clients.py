@@ -18,7 +18,7 @@ import pytest
 from replog import AsyncClient, Client, ClosedError, NotAllowedError, OtherLogError, RequestError
 from replog.credentials.tokens import add_token
 from tests.cli.runner import invoke
-from tests.support.cluster import S1, S2, ProcessCluster, clean_environment
+from tests.support.cluster import S1, S2, ProcessCluster, call, clean_environment
 from tests.support.waiting import DEADLINE_S, wait_until
 
 ROLES = {"node": "node", "admin": "admin", "shop": "read:t,consume", "other": "read:t,append:t"}
@@ -101,32 +101,48 @@ def test_invalid_argument_is_refused_before_the_consumer_exists(client, options,
     assert consumer_state(client, "refused") is None
 
 
-@pytest.mark.parametrize("days_ahead", [-2, 2])
-def test_client_warns_only_about_a_start_in_the_future(client, name, caplog, days_ahead):
-    start = datetime.now(UTC) + timedelta(days=days_ahead)
-    client.consume(name, lambda _: None, topic=name, if_new=start, until_now=True)
-    client.set_consumer(name, start)
-    first_id = consumer_state(client, name).handled_id + 1
-    warned = re.findall(r"(\w+): \S+ is in the future, so it stands for entry (\d+)", caplog.text)
-    assert warned == ([("if_new", f"{first_id}"), ("from_", f"{first_id}")] * (days_ahead > 0))
+def test_client_refuses_a_future_time_only_where_it_would_set_an_offset(client, name):
+    start = datetime.now(UTC) + timedelta(days=2)
+    seen = []
+    with pytest.raises(ValueError, match=r"if_new: \S+ is in the future"):
+        client.consume(name, seen.append, topic=name, if_new=start, until_now=True)
+    assert consumer_state(client, name) is None
+    client.set_consumer(name, timedelta(days=2))
+    with pytest.raises(ValueError, match=r"from_: \S+ is in the future"):
+        client.set_consumer(name, start)
+    client.consume(name, seen.append, topic=name, if_new=start, until_now=True)
+    assert [entry.message for entry in seen] == list("abc")
 
 
 @pytest.mark.parametrize(
-    ("start", "is_future"),
-    [("2999-12-20", True), ("2999-12-20T08:00:00+02:00", True), ("now", False), ("0s", False)],
+    ("start", "exit_code"),
+    [("2999-12-20", 2), ("2999-12-20T08:00:00+02:00", 2), ("now", 0), ("0s", 0)],
 )
-def test_commands_warn_only_about_a_start_in_the_future(
-    client, environment, name, start, is_future
+def test_commands_refuse_a_future_time_only_where_it_would_set_an_offset(
+    client, environment, name, start, exit_code
 ):
-    next_id = next(iter(client.read(last=1))).id + 1
-    created = invoke(
-        "consume", name, "--if-new", start, "--until-now", "--", "true", env=environment
-    )
-    moved = invoke("consumers", "set", name, "--from", start, env=environment)
-    for result in (created, moved):
-        assert result.exit_code == 0
-        assert (f"in the future, so it stands for entry {next_id}." in result.stderr) is is_future
-    assert f"continues from entry {consumer_state(client, name).handled_id + 1} " in moved.stderr
+    job = ["consume", name, "--topic", name, "--if-new", start, "--until-now", "--", "true"]
+    for command in (job, ["consumers", "set", name, "--from", start]):
+        assert invoke(*command, env=environment).exit_code == exit_code
+        assert (consumer_state(client, name) is None) is bool(exit_code)
+    client.set_consumer(name, "start")
+    assert invoke(*job, env=environment).exit_code == 0
+    assert consumer_state(client, name).lag == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_time", [False, True])
+def test_reset_passes_the_entries_that_the_listed_node_lacks(tmp_path, is_time):
+    with ProcessCluster(tmp_path, secondaries=2) as cluster:
+        master, lagging, _ = cluster.start_all().urls
+        with Client(master) as client:
+            client.append("first", w="all")
+            assert call("PUT", f"{lagging}/delay", body='{"seconds": 600}').is_success
+            last = client.get(client.append("second", w="majority").id, details=True)
+            start = (last.time + timedelta(milliseconds=1)).isoformat() if is_time else "now"
+            reset = ["consumers", "set", "mailer", "--from", start]
+            assert invoke(*reset, env={"REPLOG_URL": f"{lagging},{master}"}).exit_code == 0
+            assert consumer_state(client, "mailer").handled_id == last.id
 
 
 def test_handler_that_returns_a_coroutine_is_refused_at_the_first_entry(client, name):
@@ -324,7 +340,7 @@ def test_command_gets_each_entry_and_its_failures_are_recorded(environment, clie
     script = 'echo "$REPLOG_ID $REPLOG_TOPIC $(cat)" >> "$0"; exit 1'
     words = ["consume", name, "--topic", name, "--tries", "1", "--until-now", "--", "sh", "-c"]
 
-    assert invoke(*words, script, tmp_path / "seen", env=environment).exit_code == 0
+    assert invoke(*words, script, tmp_path / "seen", env=environment).exit_code == 8
 
     assert (tmp_path / "seen").read_text() == f"{a} {name} a\n{b} {name} b\n{c} {name} c\n"
     assert consumer_state(client, name).failed.keys() == {a, b, c}

@@ -41,7 +41,7 @@ class Receiver:
 
     def __call__(self, entry, _database=None):
         if entry.id in self.refused_ids:
-            raise ValueError("no address" + "!" * 200)
+            raise ValueError("no address")
         self.accepted_ids.append(entry.id)
 
 
@@ -89,7 +89,7 @@ def test_printed_skip_moves_a_blocked_consumer_only_once(cluster, client, name):
         wait_until(lambda: find(client, name, handled_id=4), "it has caught up")
         assert cluster.run(*skip).returncode == 1
     assert receiver.accepted_ids == [1, 3, 4]
-    assert find(client, name, handled_id=4).failed[2].startswith("ValueError: no address")
+    assert find(client, name, handled_id=4).failed[2] == "ValueError"
 
 
 def test_printed_statement_moves_an_exactly_once_consumer_only_once(cluster, client, tmp_path):

@@ -23,7 +23,7 @@ class Handler:
         if self.takes_s:
             await self.world.alive[-1].pause(self.takes_s)
         if self.fails(entry):
-            raise ValueError("no number" + "!" * 200)
+            raise ValueError("no number")
 
     @property
     def ids(self):
