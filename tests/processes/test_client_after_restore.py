@@ -87,6 +87,7 @@ def restored(tmp_path_factory):
 def test_consumer_stops(restored, role, name):
     error = getattr(restored, role)[name].exception(DEADLINE_S)
     assert isinstance(error, OtherLogError)
+    assert error.resume is None, "only the stored offset shows what the consumer has processed"
     if role == "standbys" and name.startswith("lost"):
         assert isinstance(error, RequestError)
         assert error.problem.name == "unknown-consumer"
