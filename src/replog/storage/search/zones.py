@@ -28,12 +28,15 @@ AMBIGUOUS_ABBREVIATIONS: Final = frozenset(
 )
 """Each stands for several offsets. CST is used in Chicago and in Shanghai."""
 
+_NAME_CHARS_MAX: Final = 64
+"""The names come from messages, so this bounds the memory of their cache."""
+
 
 def zone_offset_s(name: str, clock: datetime) -> int | None:
     """Return the offset of `CET` or `Europe/Berlin` at a local time, or None if it is not known."""
     if "/" not in name:
         return OFFSETS_S.get(name)
-    zone = _find_zone(name)
+    zone = _find_zone(name) if len(name) <= _NAME_CHARS_MAX else None
     offset = None if zone is None else zone.utcoffset(clock)
     return None if offset is None else offset // timedelta(seconds=1)
 

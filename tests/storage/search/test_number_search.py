@@ -1,0 +1,68 @@
+"""The patterns and the tokens that find a number, compared with `Decimal`."""
+
+import json
+from decimal import Decimal
+from random import Random
+
+import pytest
+
+from replog.storage.search import substring
+from replog.storage.search.condition_parser import parse_conditions
+from replog.storage.search.field_table import indexed_text, search_terms, token_hashes
+from replog.storage.search.number_search import number_patterns
+from replog.storage.search.numbers import plain_form
+
+
+def random_number(random):
+    digits = "".join(random.choices("0012345", k=random.randint(1, 12)))
+    return Decimal(f"{random.choice('+-')}{digits}e{random.randint(-8, 8)}")
+
+
+def random_spelling(random, number):
+    """Return a JSON value in which the dot has moved, and zeros or an escape may be added."""
+    exponent = random.choice([0, random.randint(-14, 14)])
+    text = f"{number.scaleb(-exponent):f}"
+    if random.random() < 0.3:
+        text += "00" if "." in text else ".0"
+    is_string = random.random() < 0.4
+    if exponent:
+        forms = ["+d", "+04d"] if is_string else ["+d", "+04d", "d"]
+        text += f"{random.choice('eE')}{exponent:{random.choice(forms)}}"
+    if is_string and random.random() < 0.3:
+        character = random.choice(text)
+        text = text.replace(character, f"\\u{ord(character):04x}")
+    return f'"{text}"' if is_string else text
+
+
+def is_selected(message, number):
+    line = json.dumps({"id": 1, "message": message}).encode() + b"\n"
+    return any(pattern.search(line) for pattern in number_patterns(line, number))
+
+
+@pytest.mark.parametrize("has_strstr", [True, False])
+def test_scan_and_index_find_a_number_in_any_spelling(monkeypatch, has_strstr):
+    if not has_strstr:
+        monkeypatch.setattr(substring, "_short_strstr", None)
+    random = Random(0)
+    for _ in range(600):
+        number = random_number(random)
+        where = parse_conditions([f"n={number:f}"], is_literal=False)
+        [term] = search_terms(where, None)
+        for form in ('{"n":%s}', '{"n": [%s, 7]}', '{"n":\n%s\n}'):
+            message = form % random_spelling(random, number)
+            assert is_selected(message, plain_form(f"{number:f}")), (number, message)
+            hashes = set().union(*token_hashes([indexed_text(message, None)]))
+            assert not hashes.isdisjoint(term), (number, message)
+
+
+def test_number_is_found_after_any_count_of_longer_numbers():
+    for count in range(40):
+        others = ", ".join(["48213"] * count)
+        assert is_selected(f'{{"others":[{others}],"n":4821}}', "4821")
+        assert not is_selected(f'{{"others":[{others}],"n":4822}}', "4821")
+
+
+@pytest.mark.parametrize("number", ["0", "5", "100", "4821", "50000"])
+def test_hexadecimal_ids_are_not_taken_for_exponents(number):
+    message = json.dumps({"id": "a5e4", "request": "48210e12-1e2a-45e4-80e1-1e25e40e1210"})
+    assert not is_selected(message, number)
