@@ -70,7 +70,7 @@ def _replog_append_many(client, messages):
 
 
 def _replog_read(client, count):
-    return [entry.message for entry in client.read(limit=count)]
+    return [entry.message for entry in client.read(limit=count, details=False)]
 
 
 # --- NATS JetStream -----------------------------------------------------------------------------
