@@ -45,6 +45,9 @@ def column(read):
         ("1 200", "1200"),
         ("(415)", "-415"),
         ("12.5%", "12.5"),
+        ("00012,50", "12.50"),
+        (",50", "0.50"),
+        ("5.50 ZAR", "5.50"),
         (" 950.00 ", "950.00"),
     ],
 )
@@ -77,8 +80,10 @@ def test_plain_numbers_and_codes_stay_as_written(column, cells):
     assert column(cells) == cells
 
 
-@pytest.mark.parametrize(("name", "cell"), [("Sort Code", "20-11-12"), ("build", "1.2.2000")])
-def test_code_that_looks_like_a_date_stays_as_written(column, name, cell):
+@pytest.mark.parametrize(
+    ("name", "cell"), [("Sort Code", "20-11-12"), ("build", "1.2.2000"), ("Phone", "555 123")]
+)
+def test_code_that_looks_like_a_date_or_an_amount_stays_as_written(column, name, cell):
     assert column([cell], name) == [cell]
 
 
@@ -119,6 +124,7 @@ def test_column_takes_the_order_of_day_and_month_from_another_one(read):
         (["950.00", "1 200 Ksh"], ",", "'1 200 Ksh' on line 3", {}, None),
         (["1,200.00", "12,34.5"], ",", "'12,34.5' on line 3", {}, None),
         (["$1,200", "$12k"], ",", "line 3", {}, None),
+        (["1,200.00", "5.00", "$5 to $10"], ",", "line 4", {}, None),
         (["5,50", "100,-"], ";", "line 3", {}, None),
         (["3/4/2026"], ",", "--time-format '%m/%d/%Y'", {"time_format": "%m/%d/%Y"}, "2026-03-04"),
         (["24.03.22"], ",", "--time-format '%d.%m.%y'", {"time_format": "%d.%m.%y"}, "2022-03-24"),

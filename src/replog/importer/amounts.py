@@ -13,11 +13,12 @@ from typing import Final, NamedTuple
 _SYMBOL: Final = r"[$¢£¥\u20a0-\u20c0円元원]"
 _CURRENCY: Final = (
     rf"%|[A-Z]{{0,2}}{_SYMBOL}|USD|EUR|GBP|JPY|CNY|CHF|CAD|AUD|NZD|INR|BRL|MXN|SEK|NOK|DKK|PLN|CZK"
-    r"|HUF|[Kk]r\.?|Fr\.?|zł|Kč|Rs\.?|Rp|Ft|TL|lei|руб\.?"
+    r"|HUF|ZAR|SGD|HKD|TWD|KRW|THB|IDR|MYR|VND|PKR|ILS|AED|SAR|EGP|NGN|KES|TRY|RUB|UAH|RON|BGN|ISK"
+    r"|CLP|COP|ARS|[Kk]r\.?|Fr\.?|zł|Kč|Rs\.?|Rp|Ft|TL|lei|руб\.?"
 )
 _AMOUNT: Final = r"""
     (\( | [-+\u2212])? \s* (?:(%(currency)s) \s*)? (\( | [-+\u2212])?
-    ( 0 | (?=[.][0-9]) | [1-9][0-9]*
+    ( 0 | [0-9]* (?=[%(mark)s][0-9]) | [1-9][0-9]*
     | [1-9][0-9]{0,2} (?:%(group)s[0-9]{2})* (?:[%(group)s\s'\u2019][0-9]{3})+ )
     (?: [%(mark)s] ([0-9]+) )? ([eE][-+][0-9]{2,3})?
     (?: \s* (%(currency)s))? \s* ([-)])?
@@ -58,12 +59,12 @@ class CellKind(Enum):
     CODE = auto()  # 612 345 678 or CAD100, which is an amount only among other amounts
     DIGITS_IN_GROUPS = auto()  # 12.345.678, which can be the number of an identity card
     ODD_SIGN = auto()  # (415) or 1-, which can be an area code or a grade
-    NUMBER_AND_UNIT = auto()  # 12k
+    TEXT_WITH_DIGITS = auto()  # 12k or 22.04 LTS
     UNREADABLE = auto()  # 500.00 CR
 
 
 _UNFORMATTED: Final = {
-    CellKind.TEXT, CellKind.NUMBER_AND_UNIT, CellKind.WHOLE, CellKind.PLAIN, CellKind.CODE,
+    CellKind.TEXT, CellKind.TEXT_WITH_DIGITS, CellKind.WHOLE, CellKind.PLAIN, CellKind.CODE,
 }  # fmt: skip
 _WITHOUT_MARK: Final = {
     CellKind.TEXT, CellKind.WHOLE, CellKind.EITHER_MARK, CellKind.CODE, CellKind.ODD_SIGN,
@@ -85,21 +86,21 @@ def read_amount(cell: str, mark: str) -> Amount | None:
     if signs not in {"", "+", "-", "\u2212", "()"} or (before and after):
         return None
     sign = "" if signs in {"", "+"} else "-"
-    digits = whole if whole.isdigit() else "".join(filter(str.isdigit, whole))
+    digits = (whole if whole.isdigit() else "".join(filter(str.isdigit, whole))).lstrip("0")
     decimals = fraction and f".{fraction}"
     return Amount(f"{sign}{digits or 0}{decimals}{exponent}", before or after)
 
 
 def respell_amount(cell: str, mark: str) -> str:
     """Return a formatted amount as a plain decimal, and any other cell as it is."""
-    if mark == "." and _PLAIN.fullmatch(cell):
+    if _PLAIN.fullmatch(cell) and (mark == "." or "." not in cell):
         return cell
     amount = read_amount(cell, mark)
     return cell if amount is None else amount.number
 
 
 def classify_amount(cell: str) -> tuple[CellKind, str]:
-    """Return the kind of a cell and its currency."""
+    """Return the kind and the currency of a cell that has a digit."""
     point = read_amount(cell, ".")
     comma = read_amount(cell, ",")
     if plain := _PLAIN.fullmatch(cell):
@@ -108,9 +109,9 @@ def classify_amount(cell: str) -> tuple[CellKind, str]:
         return CellKind.PLAIN_OR_GROUPED if comma else CellKind.PLAIN, ""
     cell = cell.strip()
     if (amount := point or comma) is None:
-        if not _NUMBER_AND_UNIT.fullmatch(cell):
-            return CellKind.TEXT, ""
-        return CellKind.UNREADABLE if _SIGN_OF_MONEY.search(cell) else CellKind.NUMBER_AND_UNIT, ""
+        if _NUMBER_AND_UNIT.fullmatch(cell) and _SIGN_OF_MONEY.search(cell):
+            return CellKind.UNREADABLE, ""
+        return CellKind.TEXT_WITH_DIGITS, ""
     for kind, pattern in (
         (CellKind.CODE, _CODE),
         (CellKind.ODD_SIGN, _ODD_SIGN),
@@ -170,7 +171,7 @@ class AmountSurvey:
             formatted.discard(CellKind.PLAIN_OR_GROUPED)
         if not formatted or self._holds_codes(formatted):
             return None
-        for kind in (CellKind.UNREADABLE, CellKind.NUMBER_AND_UNIT):
+        for kind in (CellKind.UNREADABLE, CellKind.TEXT_WITH_DIGITS):
             if kind in kinds:
                 raise ValueError(
                     f"it has {self.examples[kind]}, which cannot be read as an amount; write it in "
@@ -199,7 +200,7 @@ class AmountSurvey:
 
     def _holds_codes(self, formatted: set[CellKind]) -> bool:
         kinds = self.examples.keys()
-        has_text = bool(kinds & {CellKind.TEXT, CellKind.NUMBER_AND_UNIT})
+        has_text = bool(kinds & {CellKind.TEXT, CellKind.TEXT_WITH_DIGITS})
         has_numbers = bool(kinds & {CellKind.WHOLE, CellKind.PLAIN, CellKind.PLAIN_OR_GROUPED})
         if formatted == {CellKind.ODD_SIGN}:
             return has_text or not has_numbers

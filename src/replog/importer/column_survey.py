@@ -25,14 +25,22 @@ _NULL_SPELLINGS: Final = {
 """They are in lower case, including PostgreSQL's `\\N`."""
 _SHOWN_LINES: Final = 5
 _TO_SHAPE: Final = bytes.maketrans(b"012345678\xff", b"9999999990")
-_MAY_BE_VALUE: Final = re.compile(rb"(?=.{1,80}\Z)(?![09]*[a-f][09a-f]{7})[^09]{0,24}[09]")
-"""Rules out sentences and hashes before they are classified one by one."""
+_MAY_BE_VALUE: Final = re.compile(
+    rb"""
+    (?! (?=[09]{0,7}[a-f]) [09a-f]{8} )  # a hash or a UUID
+    (?= .{1,80} \Z ) (?! .* [A-Za-z][09]+ [A-Za-z]+[09] )  # a sentence or a random id
+    [^09]{0,24} [09]
+    """,
+    re.VERBOSE,
+)
+"""Rules out the texts that have too many shapes to classify one by one."""
 _MAY_BE_NULL: Final = re.compile(rb"\s*[-<>()\[\]\\/#A-Za-z]{0,9}\s*")
 _MAY_BE_JSON: Final = re.compile(rb"\s*[{\[]")
 _ISO_DATE: Final = re.compile(r"\s*\d{4}-\d\d-\d\d")
 _CODE_NAME: Final = re.compile(
-    r"(?:version|release|build|code|account|number|(?<![a-z])(?:id|no|nr))\W*$", re.IGNORECASE
+    r"(?:version|release|build|code|zip|phone|fax|(?<![a-z])(?:id|no|nr|tel))\W*$", re.IGNORECASE
 )
+"""Such a column's `1.2.2000` is no date, and its `555 123` is no amount."""
 
 
 @dataclass(slots=True)
@@ -104,7 +112,7 @@ class ColumnSurvey:
         for shape in filter(values.__contains__, counts):
             found = _classify(shape)
             self._variety += counts[shape] - 1
-            if found.kind not in {CellKind.TEXT, CellKind.NUMBER_AND_UNIT}:
+            if found.kind is not CellKind.TEXT_WITH_DIGITS:
                 self._number_count += counts[shape]
             if found.kind not in self.amounts.examples:
                 index = shapes.index(shape)
@@ -151,8 +159,9 @@ class ColumnSurvey:
     def is_nested(self) -> bool:
         return self._json.count >= max(self._text.count, 1)
 
-    @property
-    def has_numbers(self) -> bool:
+    def has_numbers(self, name: str) -> bool:
+        if _CODE_NAME.search(name) and not self.amounts.currencies:
+            return False
         return 2 * self._number_count >= max(self._variety, 1)
 
     def has_dates(self, name: str) -> bool:

@@ -152,8 +152,8 @@ def _choose_respellers(
     kept = set(options.text)
     candidates = {name: column for name, column in columns.items() if name not in kept}
     file_marks: set[str] = set()
-    for column in candidates.values():
-        if column.has_numbers:
+    for name, column in candidates.items():
+        if column.has_numbers(name):
             file_marks |= column.amounts.shown_marks(delimiter)
     respellers: dict[str, Callable[[str], str]] = {}
     for name, column in candidates.items():
@@ -162,7 +162,7 @@ def _choose_respellers(
                 for date in filter(is_usual_date, column.dates):
                     date_readers[name].to_iso(date)
                 respellers[name] = partial(_respell_date, date_readers[name])
-            elif column.has_numbers and (
+            elif column.has_numbers(name) and (
                 mark := column.amounts.decimal_mark(delimiter, file_marks, options.decimal)
             ):
                 respellers[name] = partial(respell_amount, mark=mark)
