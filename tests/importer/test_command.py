@@ -185,6 +185,16 @@ def test_growing_file_without_dates_adds_only_its_new_records(importer):
         assert importer.stored() == lines
 
 
+def test_state_keeps_one_hash_for_each_record_of_a_growing_file(importer):
+    for start, stop in ((5, 8), (5, 10), (2, 10), (0, 10)):
+        importer.run(importer.write("a", events(start, stop)), "--only-new")
+    assert "2 of its 2 records" in importer.run(importer.write("b", events(5, 7)), code=2)
+    assert sorted(importer.stored()) == events(0, 10)
+    [database] = importer.state.glob("*.db")
+    with open_state(database, on_wait=pytest.fail) as state:
+        assert [file.count for file in state.hashes().values()] == [0, 0, 0, 10]
+
+
 def test_equal_records_are_no_overlap_without_a_date_or_in_another_topic(importer):
     importer.run(importer.write("a.csv", ["who,what", "ann,in", "bob,in", "ann,out"]))
     importer.run(importer.write("b.csv", ["who,what", "ann,in", "cy,in", "ann,out"]))

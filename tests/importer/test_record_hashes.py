@@ -34,3 +34,10 @@ def test_shared_records_are_found_across_chunks_and_windows(monkeypatch, seed, a
         assert list(result.is_equal) == is_shared(texts[index], earlier)
         pairs = is_shared([*pairwise(texts[index])], [[*pairwise(text)] for text in earlier])
         assert list(result.is_in_run) == [a or b for a, b in pairwise([False, *pairs, False])]
+
+
+@pytest.mark.parametrize(
+    ("other", "expected"), [("abcd", True), ("defg", True), ("cdef", False), ("abcdefg", False)]
+)
+def test_file_extends_another_only_at_one_end(other, expected):
+    assert hashed("abcdefg", 2).extends(hashed(other, 3)) == expected

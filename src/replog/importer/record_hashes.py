@@ -39,6 +39,26 @@ class HashedFile:
     def count(self) -> int:
         return sum(chunk.records for chunk in self.chunks)
 
+    def extends(self, other: HashedFile) -> bool:
+        """Return whether this file starts or ends with all records of a shorter one."""
+        count = other.count
+        if count >= self.count:
+            return False
+        return other.digest(0, count) in {
+            self.digest(0, count),
+            self.digest(self.count - count, self.count),
+        }
+
+    def digest(self, start: int, stop: int) -> bytes:
+        """Return one hash for the records from `start` and before `stop`."""
+        digest = sha256()
+        for chunk in self.chunks:
+            if start < chunk.records and stop > 0:
+                digest.update(chunk.load()[max(start, 0) * HASH_BYTES : stop * HASH_BYTES])
+            start -= chunk.records
+            stop -= chunk.records
+        return digest.digest()
+
 
 @dataclass(slots=True)
 class SharedRecords:
