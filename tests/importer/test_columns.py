@@ -45,6 +45,7 @@ def column(read):
         ("1 200", "1200"),
         ("(415)", "-415"),
         ("12.5%", "12.5"),
+        ("-\uff13\uff16.\uff19\uff19", "-36.99"),
         ("00012,50", "12.50"),
         (",50", "0.50"),
         ("5.50 ZAR", "5.50"),
@@ -139,6 +140,13 @@ def test_ambiguous_column_is_refused_with_remedies_that_work(
     assert column(cells, delimiter=delimiter, text=("value",)) == cells
     if options:
         assert column(cells, delimiter=delimiter, **options)[-1] == last
+
+
+def test_unreadable_cell_among_plain_numbers_is_refused_if_they_are_named_amounts(column):
+    cells = ["5.50", "7.00", "about 36.99"]
+    with pytest.raises(InputError, match=r"'about 36\.99' on line 4"):
+        column(cells, "Amount")
+    assert column(cells) == cells
 
 
 def test_last_cell_of_a_long_file_decides_the_decimal_mark(column):

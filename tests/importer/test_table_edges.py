@@ -23,6 +23,7 @@ BY_PAYEE = "payee,date,amount\nShop,2026-03-01,10.50\nCafe,2026-03-02,4.25\n"
         ("", "Transactions Total,,1300.75,\n"),
         ("", ',Summe,"1.300,75",EUR\n'),
         ("Opening balance,,5.00,\n", ""),
+        (",,$,(EUR)\n", ""),
     ],
 )
 def test_notes_balances_and_totals_are_skipped_and_printed(read, warnings_of, above, below, copies):
@@ -40,6 +41,7 @@ def test_notes_balances_and_totals_are_skipped_and_printed(read, warnings_of, ab
     [
         HEADER + ROWS + ",T3,5.00,\n",
         HEADER + ",T0,5.00,\n" + ROWS,
+        HEADER + ",unknown,,\n" + ROWS,
         HEADER + ROWS + "pending,T3,5.00,\n",
         BY_PAYEE + "Total,2026-03-03,14.75\n",
         BY_PAYEE + "Total Wine and More,,60.25\n",

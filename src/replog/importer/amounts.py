@@ -27,6 +27,10 @@ _AMOUNTS_BY_MARK: Final = {
     mark: re.compile(_AMOUNT % {"currency": _CURRENCY, "group": group, "mark": mark}, re.VERBOSE)
     for mark, group in {".": ",", ",": r"\."}.items()
 }
+_FROM_FULL_WIDTH: Final = {code + 0xFEE0: code for code in b"0123456789.,+-"} | {0xFFE5: ord("¥")}
+_AMOUNT_NAME: Final = re.compile(
+    r"(?:amount|price|balance|debit|credit|betrag|montant|importe|bedrag)\W*$", re.IGNORECASE
+)
 _PLAIN: Final = re.compile(r"[-+]?(?:[0-9]+|[0-9]*\.([0-9]+))(?:[eE][-+][0-9]+)?")
 _CODE: Final = re.compile(
     r"\+?[0-9]{1,3}(?: [0-9]{3}){2,}|\+[0-9 ]+|[0-9]{1,3}(?:\.[0-9]{2,3}){3,}|[A-Za-z]{2,3}[0-9]+"
@@ -79,6 +83,8 @@ class Amount(NamedTuple):
 
 def read_amount(cell: str, mark: str) -> Amount | None:
     """Return the number in `cell` with all its decimals, if `mark` can be its decimal mark."""
+    if not cell.isascii():
+        cell = cell.translate(_FROM_FULL_WIDTH)
     if (match := _AMOUNTS_BY_MARK[mark].fullmatch(cell.strip())) is None:
         return None
     first_sign, before, second_sign, whole, fraction, exponent, after, last_sign = match.groups("")
@@ -153,7 +159,7 @@ class AmountSurvey:
         return marks
 
     def decimal_mark(
-        self, delimiter: str, file_marks: Collection[str], given: str | None
+        self, name: str, delimiter: str, file_marks: Collection[str], given: str | None
     ) -> str | None:
         """Return the mark of a column of mostly numbers, or None if no cell needs respelling.
 
@@ -169,6 +175,8 @@ class AmountSurvey:
         is_european = "," in file_marks or (delimiter == ";" and "." not in file_marks)
         if CellKind.PLAIN in kinds or not (given == "," or is_european):
             formatted.discard(CellKind.PLAIN_OR_GROUPED)
+        if CellKind.TEXT_WITH_DIGITS in kinds and _AMOUNT_NAME.search(name):
+            formatted.add(CellKind.TEXT_WITH_DIGITS)  # Under another name, it can be a version.
         if not formatted or self._holds_codes(formatted):
             return None
         for kind in (CellKind.UNREADABLE, CellKind.TEXT_WITH_DIGITS):

@@ -29,7 +29,7 @@ _MAY_BE_VALUE: Final = re.compile(
     rb"""
     (?! (?=[09]{0,7}[a-f]) [09a-f]{8} )  # a hash or a UUID
     (?= .{1,80} \Z ) (?! .* [A-Za-z][09]+ [A-Za-z]+[09] )  # a sentence or a random id
-    [^09]{0,24} [09]
+    [^09]{0,24} (?: [09] | \xef\xbc[\x90-\x99] )  # a digit, which may have full width
     """,
     re.VERBOSE,
 )

@@ -163,7 +163,7 @@ def _choose_respellers(
                     date_readers[name].to_iso(date)
                 respellers[name] = partial(_respell_date, date_readers[name])
             elif column.has_numbers(name) and (
-                mark := column.amounts.decimal_mark(delimiter, file_marks, options.decimal)
+                mark := column.amounts.decimal_mark(name, delimiter, file_marks, options.decimal)
             ):
                 respellers[name] = partial(respell_amount, mark=mark)
         except ValueError as error:

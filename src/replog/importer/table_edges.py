@@ -9,6 +9,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
+from itertools import starmap
 from typing import Final
 
 from replog.importer.amounts import read_amount
@@ -23,6 +24,7 @@ _TOTAL: Final = (
 _TOTAL_LABEL: Final = re.compile(rf"(?:\w+ )?{_TOTAL} ?:?", re.IGNORECASE)
 _TOTAL_WORD: Final = re.compile(rf"\b{_TOTAL}\b", re.IGNORECASE)
 _WORDS: Final = re.compile(r"[^\W\d]{2}\S* +\S")
+_UNIT: Final = re.compile(r"\D{1,20}")
 _UNIT_OR_PLACEHOLDER: Final = re.compile(r"[A-Z]{3}|\W{1,3}")
 
 
@@ -70,6 +72,7 @@ class TableEdge:
         }
         records = dated or complete
         self._used_columns = {column for row in records for column in row.filled_columns}
+        self._records = records
         self._starts_with_digit = bool(records) and all(
             row.cells[0].lstrip()[:1].isdigit() for row in records
         )
@@ -90,6 +93,9 @@ class TableEdge:
             return RowRole.RECORD
         if self._date_columns and self._used_columns.isdisjoint(filled):
             return RowRole.NO_RECORD  # It has only a balance or a disclaimer.
+        is_above_dates = self._date_columns and not is_below
+        if is_above_dates and all(starmap(self._is_unit, filled.items())):
+            return RowRole.NO_RECORD
         if any(_is_total_label(filled.get(column, "")) for column in self._date_columns):
             return RowRole.NO_RECORD
         amounts = [cell for cell in filled.values() if _is_amount(cell)]
@@ -107,6 +113,12 @@ class TableEdge:
             return RowRole.UNCLEAR if is_below else RowRole.RECORD
         may_be_sums = is_below and self._date_columns and not labels and 0 not in filled
         return RowRole.UNCLEAR if may_be_sums else RowRole.RECORD
+
+    def _is_unit(self, column: int, cell: str) -> bool:
+        """Return whether `cell` can be the unit, such as `(EUR)`, above a column of numbers."""
+        values = [value for row in self._records for value in row.cells[column : column + 1]]
+        is_numeric = all(map(_is_amount, filter(None, values)))
+        return is_numeric and _UNIT.fullmatch(cell) is not None
 
     def _is_note(self, row: TableRow) -> bool:
         """A note starts with words, and cannot be the start of a record that was cut off."""
