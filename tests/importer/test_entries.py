@@ -46,6 +46,13 @@ def test_layouts_give_the_same_entries_however_they_are_saved(read, layout):
             assert read(content) == read(gzip.compress(content)) == MESSAGES, (encoding, ending)
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
+@pytest.mark.parametrize("mark", ["\ufeff", ""], ids=["marked", "unmarked"])
+def test_byte_order_mark_is_no_part_of_a_name_with_a_given_encoding(read, encoding, mark):
+    content = f"{mark}名前,city\nZoë,Köln\n".encode(encoding)
+    assert read(content, encoding=encoding) == ['{"名前":"Zoë","city":"Köln"}']
+
+
 @pytest.mark.parametrize(
     "value",
     ["9" * 5000, "1.10", "1E400", "-0", r'"\ud83d x"', r'"C:\\Users"', "NaN", "-Infinity"],
