@@ -42,6 +42,11 @@ def test_node_beyond_loopback_needs_a_token_file_or_none(addresses, environment)
     assert start(addresses, environment, tokens="file").tokens == "file"
 
 
+def test_missing_value_of_a_template_does_not_turn_tokens_off():
+    """Python and Jinja write `None` for it. The node then fails to read a file of that name."""
+    assert start(["0.0.0.0"], {"REPLOG_TOKENS": "None"}).tokens == "None"
+
+
 def test_node_that_only_this_machine_reaches_needs_no_tokens(tmp_path):
     start(LOOPBACK)
     start(["0.0.0.0"], {"REPLOG_PUBLISHED_ON": "127.0.0.1"})
