@@ -1,6 +1,7 @@
 """A node refuses a start that would expose its log, or that could begin a second one."""
 
 import errno
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -98,14 +99,22 @@ def config(tmp_path):
     return tmp_path / "site/node.toml"
 
 
-@pytest.mark.parametrize("has_log", [False, True])
-def test_directory_in_the_file_is_the_same_from_any_working_directory(config, monkeypatch, has_log):
+def test_log_beside_the_file_is_found_from_any_working_directory(config, monkeypatch):
     expected = config.parent / "data"
-    if has_log:
-        (expected / "segments").mkdir(parents=True)
+    (expected / "segments").mkdir(parents=True)
     assert data_dir(config_path="site/node.toml") == str(expected)
     monkeypatch.chdir(config.parent)
     assert data_dir(config_path="node.toml") == str(expected)
+
+
+def test_log_is_created_beside_the_file_only_from_that_directory(config, tmp_path, monkeypatch):
+    """The node's log may be under another working directory, or beside a link to the file."""
+    with pytest.raises(ConfigurationError, match="to the absolute path"):
+        data_dir(config_path=str(config))
+    (tmp_path / "link").symlink_to("site")
+    monkeypatch.chdir(config.parent)
+    for path in ("node.toml", str(config), str(tmp_path / "link/node.toml")):
+        assert Path(data_dir(config_path=path)).resolve() == config.parent / "data"
 
 
 def test_log_under_the_working_directory_is_kept_unless_there_are_two(config, tmp_path):
@@ -118,7 +127,7 @@ def test_log_under_the_working_directory_is_kept_unless_there_are_two(config, tm
 
 def test_relative_variable_opens_a_log_but_creates_none(tmp_path):
     environment = {"REPLOG_DATA_DIR": "data"}
-    with pytest.raises(ConfigurationError, match="Set REPLOG_DATA_DIR to the absolute path"):
+    with pytest.raises(ConfigurationError, match="to the absolute path"):
         data_dir(environment=environment)
     assert data_dir(flags={"data_dir": "data"}) == "data"
     (tmp_path / "data/segments").mkdir(parents=True)

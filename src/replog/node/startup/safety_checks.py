@@ -82,6 +82,7 @@ def require_fixed_directory(settings: Settings) -> None:
     if depends_on_working_directory(settings) and not holds_log(settings.data_dir):
         raise ConfigurationError(
             f"data_dir is the relative path {settings.data_dir}, and "
-            f"{os.path.abspath(settings.data_dir)} holds no log. Set REPLOG_DATA_DIR to the "
-            "absolute path of the node's log, or of the directory for a new one"
+            f"{os.path.abspath(settings.data_dir)} holds no log. Set data_dir or "
+            "REPLOG_DATA_DIR to the absolute path of the node's log, or of the directory for a new "
+            "one"
         )
