@@ -1,6 +1,7 @@
 """A default read includes every acknowledged entry, and a node's own copy stays visible."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import UTC, datetime
 from uuid import uuid4
 
@@ -105,6 +106,21 @@ def test_reset_of_a_consumer_to_a_time_passes_what_a_lagging_node_lacks(cluster,
             assert [consumer.handled_id for consumer in client.consumers()] == [missed.id]
 
 
+@pytest.mark.parametrize("has_master_url", [True, False])
+def test_listing_a_failed_entry_keeps_an_offset_that_a_lagging_node_lacks(cluster, has_master_url):
+    name = str(uuid4())
+    with Client(cluster.url(MASTER)) as client:
+        client.set_consumer(name, 1)
+        last_id = client.append("handled", w="all").id
+        scenarios.set_delay(cluster, S1, 600)
+        client.set_consumer(name, last_id + 1)
+        env = lagging_first(cluster) if has_master_url else {"REPLOG_URL": cluster.url(S1)}
+        assert invoke("consumers", "set", name, "--failed", 1, env=env).exit_code == 0
+        [stored] = [consumer for consumer in client.consumers() if consumer.name == name]
+        client.delete_consumer(name)
+    assert (stored.handled_id, list(stored.failed)) == (last_id, [1])
+
+
 def test_topics_route_takes_the_consistency_parameters(cluster, missed):
     def list_topics(node, query):
         return call("GET", f"{cluster.url(node)}/topics?prefix={missed.topic}&{query}")
@@ -158,6 +174,21 @@ def test_command_without_a_master_names_the_way_out_which_works(tmp_path, short_
             assert shown in invoke(command, "--url", url).stdout
         tail = invoke("tail", "--topic", "orders", "--limit", 1, env=lagging_first(cluster))
         assert tail.stdout == "1\tkept\n"
+
+
+@pytest.mark.parametrize("retry_for", [60, None])
+def test_consumer_with_a_start_time_waits_for_the_master(tmp_path, short_wait, retry_for):
+    with ProcessCluster(tmp_path, secondaries=1) as cluster:
+        cluster.start_all()
+        scenarios.append(cluster, "kept", w="all")
+        cluster.kill(MASTER)
+        handled = []
+        with Client(cluster.urls, retry_for=retry_for) as client, ThreadPoolExecutor(1) as pool:
+            job = pool.submit(client.consume, "job", handled.append, if_new="2h", until_now=True)
+            wait([job], 5 * pagination.CATCH_UP_TIMEOUT_S)  # A read would give up meanwhile.
+            cluster.start(MASTER)
+            job.result()
+    assert [entry.message for entry in handled] == ["kept"]
 
 
 @pytest.mark.slow
