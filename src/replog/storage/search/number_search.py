@@ -13,7 +13,7 @@ from functools import lru_cache
 from itertools import product
 from typing import Final
 
-from replog.storage.search.substring import has_substring, may_match_at, possible_escapes
+from replog.storage.search.substring import has_substring, possible_patterns
 
 _ANCHOR_DIGITS: Final = 4
 """This many digits are rare enough in a buffer to test each occurrence."""
@@ -22,18 +22,21 @@ _ANCHOR_DIGITS_MIN: Final = 3
 _EXPONENT: Final = r'(?:[-+][0-9]{1,3}+\\"|[-+]?[0-9]{1,3}+(?:[,\]} ]|\\[nrt]))'
 """In a string, an exponent has a sign. This rules out most hexadecimal ids."""
 
-_CHARACTER_GROUPS: Final = ("0123456789", "+-.", "e", "E")
-"""The escapes of each group start alike, so a buffer with other escapes needs no pattern."""
+_ESCAPES: Final = (
+    (b"u003", re.compile(rb"u003(?<=\\u003)[0-9]")),
+    (b"u002", re.compile(rb"u002(?<=\\u002)[BDEbde]")),
+    (b"u0065", re.compile(rb"u0065(?<=\\u0065)")),
+    (b"u0045", re.compile(rb"u0045(?<=\\u0045)")),
+)
+"""The anchors and the patterns of escaped digits, of `+`, `-` and `.`, of `e`, and of `E`."""
 
 
 def number_patterns(lines: bytes, number: str) -> Iterator[re.Pattern[bytes]]:
     """Yield patterns that together find each value in `lines` whose `plain_form` is `number`."""
-    for anchor, pattern in _anchored_patterns(number):
-        if may_match_at(lines, anchor, pattern):
-            yield pattern
+    anchored = _anchored_patterns(number)
     if has_substring(lines, b"\\\\u00"):
-        for characters in _CHARACTER_GROUPS:
-            yield from possible_escapes(lines, characters, is_nested=False)
+        anchored += _ESCAPES
+    return possible_patterns(lines, anchored)
 
 
 @lru_cache(maxsize=256)
