@@ -111,6 +111,22 @@ def test_standby_is_refused_if_the_holder_has_meanwhile_passed_its_topic(world):
     assert standby.ids == []
 
 
+def test_second_added_topic_is_checked_from_before_the_first_one(world, run):
+    fill(world, 2, "orders", "refunds")
+    run("orders")
+    fill(world, 1, "orders")
+    assert run(["orders", "fees"]) == ([3], None)
+    assert run(["orders", "fees", "refunds"]) == ([], 2)
+
+
+def test_topic_that_was_processed_and_then_dropped_may_return(world, run):
+    fill(world, 2, "orders", "refunds")
+    run(["orders", "refunds"])
+    fill(world, 1, "orders")
+    assert run("orders") == ([3], None)
+    assert run(["orders", "refunds"]) == ([], None)
+
+
 def test_entries_before_the_start_of_the_consumer_are_not_checked(world, run):
     fill(world, 2, "refunds", "orders")
     run("orders", if_new=2)
