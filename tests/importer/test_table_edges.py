@@ -24,6 +24,8 @@ BY_PAYEE = "payee,date,amount\nShop,2026-03-01,10.50\nCafe,2026-03-02,4.25\n"
         ("", ',Summe,"1.300,75",EUR\n'),
         ("Opening balance,,5.00,\n", ""),
         (",,$,(EUR)\n", ""),
+        ("", ",Closing balance,1300.75,\n"),
+        ("", 'Kontostand,31.03.2026,"1.300,75",EUR\n'),
     ],
 )
 def test_notes_balances_and_totals_are_skipped_and_printed(read, warnings_of, above, below, copies):
@@ -46,6 +48,7 @@ def test_notes_balances_and_totals_are_skipped_and_printed(read, warnings_of, ab
         BY_PAYEE + "Total,2026-03-03,14.75\n",
         BY_PAYEE + "Total Wine and More,,60.25\n",
         BY_PAYEE + "Ann Lee,,\n",
+        HEADER + "2026-03-01,28.02.2026 A,5,\n2026-03-02,01.03.2026 B,6,\n2026-03-03,Total,7,\n",
         "id,paid,amount\n1,2026-03-01,5\n2,2026-03-01,6\n3,,11\n",
     ],
 )
@@ -70,9 +73,21 @@ def test_damaged_row_stops_the_import(read, content):
 
 
 @pytest.mark.parametrize(
-    "content", [HEADER + ROWS + ",,1300.75,\n", "payee,amount\nShop,10\nCafe,4\nTotal,14\n"]
+    ("content", "line"),
+    [
+        (HEADER + ROWS + ",,1300.75,\n", 4),
+        (HEADER + ROWS + ",Total for March,1300.75,\n", 4),
+        (HEADER + ROWS + ",New Balance,-120.00,\n", 4),
+        (HEADER + ",TOTAL,-45.00,\n" + ROWS, 2),
+        (HEADER + ROWS + ",,,\n,This is not a tax document,,\n", 5),
+        (BY_PAYEE + "Total (2 items),,14.75\n", 4),
+        (BY_PAYEE + "\nAnn Lee,,\n", 5),
+        ("payee,amount\nShop,10\nCafe,4\nTotal,14\n", 4),
+        ("task,due,hours\nCall,2026-03-01,1\nPay,2026-03-02,2\nCheck balance,,3\n", 4),
+        ("id,field,value\n1,due,2026-03-01\n2,due,2026-03-02\n3,title,Fix the total\n", 4),
+    ],
 )
-def test_possible_row_of_totals_is_refused_until_a_format_is_given(read, content):
-    with pytest.raises(InputError, match=r"line 4: .*totals.*--format csv"):
+def test_possible_note_or_total_is_refused_until_a_format_is_given(read, content, line):
+    with pytest.raises(InputError, match=rf"line {line}: .*totals.*--format csv"):
         read(content)
     assert len(read(content, format="csv")) == 3

@@ -13,17 +13,27 @@ from itertools import starmap
 from typing import Final
 
 from replog.importer.amounts import read_amount
-from replog.importer.dates import ANY_DATE
+from replog.importer.dates import ANY_DATE, split_date
 
 EDGE_ROWS: Final = 50
 """This many rows at each end of a table are compared with one another."""
 
 _TOTAL: Final = (
-    r"(?:(?:sub)?total[es]?|totaal|sum|summ[ae]|gesamt\w*|\w*saldo|solde|balance|合计|合計|итого)"
+    r"(?:(?:sub)?total[es]?|totaal|sum|summ[ae]|gesamt\w*|\w*saldo|kontostand|solde|balance"
+    r"|合计|合計|итого)"
 )
-_TOTAL_LABEL: Final = re.compile(rf"(?:\w+ )?{_TOTAL} ?:?", re.IGNORECASE)
+_BARE_TOTAL: Final = re.compile(rf"{_TOTAL} ?:?", re.IGNORECASE)
+_NAMED_TOTAL: Final = re.compile(
+    r"(?:(?:opening|closing|beginning|starting|ending|previous|final|grand|account|transactions"
+    rf"|alter|neuer|ancien|nouveau) {_TOTAL}|\w+saldo) ?:?",
+    re.IGNORECASE,
+)
+_POSSIBLE_TOTAL: Final = re.compile(
+    rf"(?:\w+ )?{_TOTAL}(?: ?:| ?\(.*| (?:amount|for|of)\b.*)?", re.IGNORECASE
+)
 _TOTAL_WORD: Final = re.compile(rf"\b{_TOTAL}\b", re.IGNORECASE)
 _WORDS: Final = re.compile(r"[^\W\d]{2}\S* +\S")
+_NAME_WORDS_MAX: Final = 4
 _UNIT: Final = re.compile(r"\D{1,20}")
 _UNIT_OR_PLACEHOLDER: Final = re.compile(r"[A-Z]{3}|\W{1,3}")
 
@@ -84,35 +94,63 @@ class TableEdge:
 
     def judge(self, row: TableRow, *, is_below: bool) -> RowRole:
         """Return the role of a row that has no record between it and the end of the table."""
-        if self._width == 1 or any(map(_is_time, row.cells)):
+        if self._width == 1:
             return RowRole.RECORD
-        if self._is_note(row):
-            return RowRole.NO_RECORD
         filled = {column: row.cells[column].strip() for column in row.filled_columns}
-        if len(row.cells) < self._width:
+        labels = [cell for cell in filled.values() if _is_label(cell)]
+        total_columns = [
+            column
+            for column in self._date_columns.intersection(filled)
+            if filled[column] in labels and _TOTAL_WORD.search(filled[column])
+        ]
+        is_complete = len(row.cells) >= self._width
+        replaces_date = any(self._has_only_dates(column, row) for column in total_columns)
+        is_total = is_complete and replaces_date and len(labels) == 1
+        if any(map(_is_time, row.cells)):
+            is_balance = is_total and _POSSIBLE_TOTAL.fullmatch(labels[0])
+            return RowRole.NO_RECORD if is_balance else RowRole.RECORD
+        if is_total:
+            return RowRole.NO_RECORD
+        if self._is_note(row):
+            return RowRole.UNCLEAR if self._may_be_name(row) else RowRole.NO_RECORD
+        if not is_complete:
             return RowRole.RECORD
         if self._date_columns and self._used_columns.isdisjoint(filled):
             return RowRole.NO_RECORD  # It has only a balance or a disclaimer.
         is_above_dates = self._date_columns and not is_below
         if is_above_dates and all(starmap(self._is_unit, filled.items())):
             return RowRole.NO_RECORD
-        if any(_is_total_label(filled.get(column, "")) for column in self._date_columns):
-            return RowRole.NO_RECORD
-        amounts = [cell for cell in filled.values() if _is_amount(cell)]
-        labels = [
-            cell
-            for cell in filled.values()
-            if not (_is_amount(cell) or _UNIT_OR_PLACEHOLDER.fullmatch(cell))
-            or _TOTAL_LABEL.fullmatch(cell)
-        ]
-        if not amounts:
-            return RowRole.RECORD
-        if len(labels) == 1 and _TOTAL_LABEL.fullmatch(labels[0]):
-            if self._date_columns:
-                return RowRole.NO_RECORD
-            return RowRole.UNCLEAR if is_below else RowRole.RECORD
+        if total_columns:
+            return RowRole.UNCLEAR
+        if not any(map(_is_amount, filled.values())):
+            may_be_note = self._date_columns and self._is_after_gap(row) and len(filled) == 1
+            return RowRole.UNCLEAR if may_be_note else RowRole.RECORD
+        if len(labels) == 1 and _POSSIBLE_TOTAL.fullmatch(labels[0]):
+            return self._judge_total(labels[0], is_below=is_below)
         may_be_sums = is_below and self._date_columns and not labels and 0 not in filled
         return RowRole.UNCLEAR if may_be_sums else RowRole.RECORD
+
+    def _judge_total(self, label: str, *, is_below: bool) -> RowRole:
+        """A pending payment has no date either, and its payee may be Total or New Balance."""
+        if not self._date_columns:
+            return RowRole.UNCLEAR if is_below else RowRole.RECORD
+        if _NAMED_TOTAL.fullmatch(label) or (is_below and _BARE_TOTAL.fullmatch(label)):
+            return RowRole.NO_RECORD
+        return RowRole.UNCLEAR
+
+    def _has_only_dates(self, column: int, judged: TableRow) -> bool:
+        """Tell a column of dates from one of descriptions, which can also start with a date."""
+        others = [row for row in self._records if row is not judged]
+        cells = [cell for row in others for cell in row.cells[column : column + 1] if cell.strip()]
+        return all(map(_is_time, cells)) and any(map(split_date, cells))
+
+    def _is_after_gap(self, row: TableRow) -> bool:
+        return self._footer_line is not None and row.line >= self._footer_line
+
+    def _may_be_name(self, row: TableRow) -> bool:
+        """Return whether a note can also be a record that has only a name in its first cell."""
+        is_short = len(row.cells[0].split()) <= _NAME_WORDS_MAX
+        return is_short and len(row.cells) >= self._width and not self._starts_with_digit
 
     def _is_unit(self, column: int, cell: str) -> bool:
         """Return whether `cell` can be the unit, such as `(EUR)`, above a column of numbers."""
@@ -128,7 +166,7 @@ class TableEdge:
             return False
         differs = self._starts_with_digit and not first[:1].isdigit()
         has_words = _WORDS.search(first) is not None
-        if self._footer_line is not None and row.line >= self._footer_line:
+        if self._is_after_gap(row):
             return differs or (is_alone and has_words)
         return differs and is_alone and has_words and not self._may_break_lines
 
@@ -137,8 +175,10 @@ def _is_time(cell: str) -> bool:
     return ANY_DATE.match(cell.lstrip()) is not None
 
 
-def _is_total_label(cell: str) -> bool:
-    return _TOTAL_WORD.search(cell) is not None
+def _is_label(cell: str) -> bool:
+    if _BARE_TOTAL.fullmatch(cell):
+        return True
+    return not (_is_amount(cell) or _is_time(cell) or _UNIT_OR_PLACEHOLDER.fullmatch(cell))
 
 
 def _is_amount(cell: str) -> bool:
