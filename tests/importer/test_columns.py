@@ -106,6 +106,26 @@ def test_dates_become_iso(column, cells, values):
     assert column(cells) == values
 
 
+@pytest.mark.parametrize(
+    ("name", "cells", "values"),
+    [
+        ("value", ["24.3.22", "25.10.22", "11.11.22"], ["2022-03-24", "2022-10-25", "2022-11-11"]),
+        ("Datum", ["24.3.22", "25.4.22"], ["2022-03-24", "2022-04-25"]),
+    ],
+)
+def test_dates_without_leading_zeros_need_the_same_format_as_others(column, name, cells, values):
+    with pytest.raises(InputError, match=r"--time-format '%d\.%m\.%y'"):
+        column(cells, name)
+    assert column(cells, name, time_format="%d.%m.%y") == values
+
+
+def test_column_is_refused_if_only_some_names_of_months_can_be_read(column):
+    cells = ["24 Jan 2026", "3 Apr 2026", "2 Mär 2026"]
+    with pytest.raises(InputError, match=r"'2 Mär 2026' on line 4.*--text value"):
+        column(cells)
+    assert column(cells, text=("value",)) == cells
+
+
 def test_column_takes_the_order_of_day_and_month_from_another_one(read):
     [message] = read("booked,valued\n24/03/2026,01/04/2026\n")
     assert json.loads(message)["valued"] == "2026-04-01"
@@ -145,6 +165,22 @@ def test_ambiguous_column_is_refused_with_remedies_that_work(
 def test_unreadable_cell_among_plain_numbers_is_refused_if_they_are_named_amounts(column):
     cells = ["5.50", "7.00", "about 36.99"]
     with pytest.raises(InputError, match=r"'about 36\.99' on line 4"):
+        column(cells, "Amount")
+    assert column(cells) == cells
+
+
+@pytest.mark.parametrize(
+    ("cell", "number"),
+    [("1 200 000", "1200000"), ("12.400.000", "12400000"), ("CHF1200", "1200"), ("TL 123", "123")],
+)
+def test_amount_that_looks_like_a_code_is_respelled_if_it_is_named_an_amount(column, cell, number):
+    assert column([cell], "Amount") == [number]
+    assert column([cell]) == [cell]
+
+
+def test_amounts_in_an_unknown_currency_are_refused_if_they_are_named_amounts(column):
+    cells = ["12.50 PHP", "100.00 PHP"]
+    with pytest.raises(InputError, match=r"'12\.50 PHP' on line 2"):
         column(cells, "Amount")
     assert column(cells) == cells
 

@@ -28,7 +28,7 @@ _AMOUNTS_BY_MARK: Final = {
     for mark, group in {".": ",", ",": r"\."}.items()
 }
 _FROM_FULL_WIDTH: Final = {code + 0xFEE0: code for code in b"0123456789.,+-"} | {0xFFE5: ord("¥")}
-_AMOUNT_NAME: Final = re.compile(
+AMOUNT_NAME: Final = re.compile(
     r"(?:amount|price|balance|debit|credit|betrag|montant|importe|bedrag)\W*$", re.IGNORECASE
 )
 _PLAIN: Final = re.compile(r"[-+]?(?:[0-9]+|[0-9]*\.([0-9]+))(?:[eE][-+][0-9]+)?")
@@ -175,9 +175,11 @@ class AmountSurvey:
         is_european = "," in file_marks or (delimiter == ";" and "." not in file_marks)
         if CellKind.PLAIN in kinds or not (given == "," or is_european):
             formatted.discard(CellKind.PLAIN_OR_GROUPED)
-        if CellKind.TEXT_WITH_DIGITS in kinds and _AMOUNT_NAME.search(name):
-            formatted.add(CellKind.TEXT_WITH_DIGITS)  # Under another name, it can be a version.
-        if not formatted or self._holds_codes(formatted):
+        if AMOUNT_NAME.search(name):  # Under another name, these can be versions or codes.
+            formatted |= kinds & {CellKind.TEXT_WITH_DIGITS, CellKind.CODE}
+        elif self._holds_codes(formatted):
+            return None
+        if not formatted:
             return None
         for kind in (CellKind.UNREADABLE, CellKind.TEXT_WITH_DIGITS):
             if kind in kinds:

@@ -14,7 +14,7 @@ from functools import lru_cache
 from itertools import compress, islice
 from typing import Final, NamedTuple
 
-from replog.importer.amounts import AmountSurvey, CellKind, classify_amount
+from replog.importer.amounts import AMOUNT_NAME, AmountSurvey, CellKind, classify_amount
 from replog.importer.dates import WrittenDate, read_date, split_date
 from replog.importer.json_records import compact_json
 
@@ -41,6 +41,10 @@ _CODE_NAME: Final = re.compile(
     r"(?:version|release|build|code|zip|phone|fax|(?<![a-z])(?:id|no|nr|tel))\W*$", re.IGNORECASE
 )
 """Such a column's `1.2.2000` is no date, and its `555 123` is no amount."""
+_DATE_NAME: Final = re.compile(r"(?:(?<![a-z])date|datum|fecha)\W*$", re.IGNORECASE)
+"""Such a column's `1.2.26` is no version."""
+_WITH_MONTH_NAME: Final = re.compile(r"\s*\d\d?[-/. ]+[^\W\d]{3,}[-/., ]+\d\d")
+_NUMBER_AND_CURRENCY: Final = re.compile(r"\s*[-+]?(?:\d[\d.,]* ?[A-Z]{3}|[A-Z]{3} -?\d[\d.,]*)\s*")
 
 
 @dataclass(slots=True)
@@ -64,14 +68,18 @@ class _Shape(NamedTuple):
     currency: str
     is_iso_date: bool
     may_be_other_date: bool
+    has_unknown_currency: bool
 
 
 @lru_cache(maxsize=4096)
 def _classify(shape: bytes) -> _Shape:
     text = shape.decode()
     is_iso_date = _ISO_DATE.match(text) is not None
-    may_be_other_date = not is_iso_date and split_date(text) is not None
-    return _Shape(*classify_amount(text), is_iso_date, may_be_other_date)
+    may_be_other_date = not is_iso_date and bool(split_date(text) or _WITH_MONTH_NAME.match(text))
+    kind, currency = classify_amount(text)
+    is_unread = kind is CellKind.TEXT_WITH_DIGITS
+    has_unknown_currency = is_unread and _NUMBER_AND_CURRENCY.fullmatch(text) is not None
+    return _Shape(kind, currency, is_iso_date, may_be_other_date, has_unknown_currency)
 
 
 def _to_shapes(cells: Sequence[str]) -> list[bytes]:
@@ -86,6 +94,7 @@ class ColumnSurvey:
 
     Attributes:
         dates: the number of cells with each valid date that is not ISO.
+        unknown_month: a date whose month has a name that cannot be read, and its line.
     """
 
     def __init__(self) -> None:
@@ -93,12 +102,14 @@ class ColumnSurvey:
         self._null = _CellTally()
         self._text = _CellTally()
         self._number_count = 0
+        self._unknown_currency_count = 0
         self._iso_date_count = 0
         self._variety = 0
         """The number of cells that are neither empty nor null. A placeholder such as `pending`
         counts once in a batch, so that it does not outweigh the values beside it."""
         self.amounts = AmountSurvey()
         self.dates: Counter[WrittenDate] = Counter()
+        self.unknown_month: str | None = None
 
     def add(self, lines: Sequence[int], cells: Sequence[str]) -> None:
         shapes = _to_shapes(cells)
@@ -114,6 +125,8 @@ class ColumnSurvey:
             self._variety += counts[shape] - 1
             if found.kind is not CellKind.TEXT_WITH_DIGITS:
                 self._number_count += counts[shape]
+            if found.has_unknown_currency:
+                self._unknown_currency_count += counts[shape]
             if found.kind not in self.amounts.examples:
                 index = shapes.index(shape)
                 self.amounts.examples[found.kind] = f"{cells[index]!r} on line {lines[index]}"
@@ -124,7 +137,8 @@ class ColumnSurvey:
             if found.may_be_other_date:
                 date_shapes.add(shape)
         if date_shapes:
-            self._add_dates(Counter(compress(cells, map(date_shapes.__contains__, shapes))))
+            date_cells = compress(cells, map(date_shapes.__contains__, shapes))
+            self._add_dates(lines, cells, Counter(date_cells))
 
     def _tally(
         self, lines: Sequence[int], cells: Sequence[str], shapes: list[bytes], distinct: set[bytes]
@@ -146,10 +160,12 @@ class ColumnSurvey:
         self._text.add(lines, is_text)
         return texts
 
-    def _add_dates(self, counts: Counter[str]) -> None:
+    def _add_dates(self, lines: Sequence[int], cells: Sequence[str], counts: Counter[str]) -> None:
         for cell, count in counts.items():
             if (parts := split_date(cell)) and read_date(parts[0]):
                 self.dates[parts[0]] += count
+            elif self.unknown_month is None and _WITH_MONTH_NAME.match(cell):
+                self.unknown_month = f"{cell!r} on line {lines[cells.index(cell)]}"
 
     @property
     def is_empty(self) -> bool:
@@ -162,15 +178,19 @@ class ColumnSurvey:
     def has_numbers(self, name: str) -> bool:
         if _CODE_NAME.search(name) and not self.amounts.currencies:
             return False
-        return 2 * self._number_count >= max(self._variety, 1)
+        count = self._number_count
+        if AMOUNT_NAME.search(name):
+            count += self._unknown_currency_count
+        return 2 * count >= max(self._variety, 1)
 
     def has_dates(self, name: str) -> bool:
         """Return whether the column `name` holds dates, of which some are not ISO."""
         is_code = _CODE_NAME.search(name) is not None
+        is_usual = is_recent_date if _DATE_NAME.search(name) else _is_usual_date
         count = sum(
             count
             for date, count in self.dates.items()
-            if is_usual_date(date) and not (is_code and date.separator in ".-")
+            if is_usual(date) and not (is_code and date.separator in ".-")
         )
         return count > 0 and 2 * (count + self._iso_date_count) >= self._variety
 
@@ -187,9 +207,14 @@ class ColumnSurvey:
         return None
 
 
-def is_usual_date(date: WrittenDate) -> bool:
+def is_recent_date(date: WrittenDate) -> bool:
+    """The year 9999 counts too, because it stands for "never"."""
+    return any(iso.startswith(("19", "20", "9999")) for iso in read_date(date).values())
+
+
+def _is_usual_date(date: WrittenDate) -> bool:
     """Tell a date from a version or a code that is valid as one, such as 1.2.3000 or 2026.1.2."""
-    if not any(iso.startswith(("19", "20", "9999")) for iso in read_date(date).values()):
+    if not is_recent_date(date):
         return False
     if date.separator == "/" or not (date.first + date.second).isdigit() or len(date.third) == 4:
         return True

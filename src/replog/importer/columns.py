@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from replog.importer.amounts import respell_amount
-from replog.importer.column_survey import ColumnSurvey, is_usual_date, nest
+from replog.importer.column_survey import ColumnSurvey, is_recent_date, nest
 from replog.importer.dates import DateOrder, DateReader, iso_clock, order_of_format, split_date
 from replog.importer.options import ImportOptions
 
@@ -159,8 +159,7 @@ def _choose_respellers(
     for name, column in candidates.items():
         try:
             if column.has_dates(name):
-                for date in filter(is_usual_date, column.dates):
-                    date_readers[name].to_iso(date)
+                _check_dates(column, date_readers[name])
                 respellers[name] = partial(_respell_date, date_readers[name])
             elif column.has_numbers(name) and (
                 mark := column.amounts.decimal_mark(name, delimiter, file_marks, options.decimal)
@@ -172,9 +171,20 @@ def _choose_respellers(
     return respellers
 
 
+def _check_dates(column: ColumnSurvey, reader: DateReader) -> None:
+    """Raise `ValueError` if a date is ambiguous, or if a range would find only some of them."""
+    if column.unknown_month:
+        raise ValueError(
+            f"it has {column.unknown_month}, which cannot be read as a date; write it in the form "
+            "2026-03-24"
+        )
+    for date in filter(is_recent_date, column.dates):
+        reader.to_iso(date)
+
+
 @lru_cache(maxsize=4096)
 def _respell_date(reader: DateReader, cell: str) -> str:
-    if (parts := split_date(cell)) is None or not is_usual_date(parts[0]):
+    if (parts := split_date(cell)) is None or not is_recent_date(parts[0]):
         return cell
     date, clock = parts
     iso = reader.to_iso(date)
