@@ -169,6 +169,14 @@ def test_overlapping_download_is_refused_until_only_its_new_records_are_asked_fo
     assert stored_days(importer) == [1, 2, 3, 3, 5, 6, 9, 4, 3, 7]
 
 
+def test_next_download_under_the_same_name_is_told_to_use_only_new(importer):
+    importer.run(importer.write("a.csv", statement(1, 2)))
+    path = importer.write("a.csv", statement(3, 4))
+    assert re.search("has changed.*--only-new", importer.run(path, code=2))
+    importer.run(path, "--only-new")
+    assert stored_days(importer) == [1, 2, 3, 4]
+
+
 def test_files_of_one_command_are_compared_and_continue_after_an_interruption(importer):
     files = [importer.write(f"{n}.csv", statement(*range(n, n + 15))) for n in (1, 8, 14)]
     assert "8 of its 15 records" in importer.run(*files, code=2)
@@ -232,8 +240,9 @@ def test_state_of_1_13_0_prevents_repeats_before_and_after_a_rollback(importer):
     importer.run_in_subprocess(first, settings=release)
     assert "0 entries; 3 had already" in importer.run(first)
     sliding = importer.write("b.csv", statement(4, 5, 6))
-    for options in ([], ["--only-new"]):
+    for options in ([], ["--only-new"], ["--format", "csv"]):
         assert "first and the last record" in importer.run(sliding, *options, code=2)
+    importer.run(sliding, "--topic", f"{importer.topic}-other", "--dry-run")
     grown = importer.write("a.csv", statement(2, 3, 4, 5, 6))
     assert "3 of its 5 records" in importer.run(grown, code=2)
     assert "2 entries; 3 had already" in importer.run(grown, "--only-new")

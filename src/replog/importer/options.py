@@ -29,7 +29,6 @@ class ImportOptions:
     encoding: str | None = None
     delimiter: str | None = None
     header_line: int | None = None
-    # `without_time_options` removes everything from here on.
     time: str | None = None
     time_format: str | None = None
     time_zone: str | None = None
@@ -67,6 +66,7 @@ def is_same_import(earlier: str, arguments: str) -> bool:
     return earlier in {arguments, arguments.removesuffix(" --time-zone UTC")}
 
 
-def without_time_options(arguments: str) -> str:
-    """Remove `--time`, `--time-format` and `--time-zone` from a result of `as_arguments`."""
-    return arguments.partition("--time ")[0].rstrip()
+def topic_of(arguments: str) -> str | None:
+    """Return the value of `--topic` in a result of `as_arguments`."""
+    words = shlex.split(arguments)
+    return dict(zip(words[::2], words[1::2], strict=True)).get("--topic")
