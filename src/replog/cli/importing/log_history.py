@@ -47,8 +47,12 @@ class HistoryReader:
         self._node = None
         self._connection.close()
 
-    def fetch(self) -> LogHistory:
-        """Wait for a cluster that is electing a master. Raises: CommandError, ClientError."""
+    def fetch(self, *, needs_end: bool = False) -> LogHistory:
+        """Wait for a cluster that is electing a master. Raises: CommandError, ClientError.
+
+        Args:
+            needs_end: ask a fixed master where its log ends, even if the given node is a secondary.
+        """
         deadline = time.monotonic() + GIVE_UP_AFTER_S
         is_first = self._node is None
         while True:
@@ -59,6 +63,8 @@ class HistoryReader:
                 health = self._node.health()
                 has_responded = True
                 log = fetch_origins(self._node)
+                if needs_end and health.role != "master" and health.voting is None:
+                    health = self._node.client.status().master or health
             except (CommandError, replog.ClientError):
                 self.close()
                 # A wrong URL or token fails at once.
