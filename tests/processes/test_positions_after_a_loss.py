@@ -1,13 +1,14 @@
 """Every reader of a lost entry is told where to resume, and every other reader continues."""
 
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from threading import Event
 
 import pytest
 
 from replog import Client, OtherLogError
 from replog.webhook.sender import LogOrigins
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster, replog
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, replog, wait_live
 from tests.support.lost_entries import append, cursor_at_end, read_on
 from tests.support.previous_release import MixedCluster
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -25,6 +26,10 @@ def promote(cluster, name, *secondaries):
 
 def connect(cluster, name):
     return Client(cluster.url(name), retry_for=DEADLINE_S)
+
+
+def is_undamaged(cluster, name):
+    return not cluster.request(name, "GET", "/health").json()["damage"]
 
 
 def test_two_take_overs_a_crash_and_a_restore_tell_all_readers_apart(tmp_path):
@@ -152,6 +157,64 @@ def test_lossless_promotion_stops_no_program_and_changes_no_identity(tmp_path):
         assert "restore" not in replog("doctor", "--url", cluster.url(S1)).stdout
 
 
+@pytest.mark.parametrize("accepts_loss", [True, False])
+def test_majority_that_lost_committed_entries_stops_their_readers(tmp_path, accepts_loss):
+    """The winner has no flag, either because nobody had one or because a restart has ended it."""
+    with ProcessCluster(tmp_path, failover=True) as cluster:
+        cluster.start_all()
+        cluster.wait_voting(*cluster.nodes)
+        with connect(cluster, MASTER) as client:
+            append(client, "kept", 2, w="all")
+            cluster.stop(S2)
+            append(client, "lost", 2, w=2)
+            lost_cursor = cursor_at_end(client)
+        for name in (S1, MASTER):
+            cluster.stop(name)
+            [segment] = cluster.node[name].segment_files()
+            data = segment.read_bytes()
+            segment.write_bytes(data[: data.rfind(b"\n", 0, data.index(b'"lost 0"')) + 1])
+
+        if accepts_loss:
+            (cluster.master.data / "accept-loss").touch()
+        for name in (S1, MASTER):  # Each node truncates its tail alone, and forgets the commit.
+            cluster.start(name)
+            wait_live(cluster, name)
+            wait_until(partial(is_undamaged, cluster, name), f"{name} has truncated its tail")
+            cluster.stop(name)
+        for name in cluster.nodes:
+            cluster.start(name)
+        with connect(cluster, cluster.wait_for_master()) as client:
+            new = append(client, "new", 4, w="majority")
+            messages, is_refused = read_on(client, lost_cursor)
+        assert is_refused
+        assert messages[-len(new) :] == new
+
+
+def test_import_through_a_secondary_refuses_only_the_file_that_a_promotion_lost(tmp_path):
+    kept, lost = tmp_path / "kept", tmp_path / "lost"
+    kept.write_text('{"n":1}\n')
+    lost.write_text('{"n":2}\n')
+    with ProcessCluster(tmp_path) as cluster:
+
+        def run_import(name, *arguments):
+            state = tmp_path / "state"
+            return replog("import", *arguments, "--state", state, "--url", cluster.url(name))
+
+        cluster.start_all()
+        assert run_import(MASTER, kept, "-w", "all").returncode == 0
+        cluster.kill(S1)
+        cluster.kill(S2)
+        assert run_import(MASTER, lost, "-w", "1").returncode == 0
+        cluster.kill(MASTER)
+        cluster.start(S2)
+        promote(cluster, S1, S2)
+        cluster.wait_ready(S2)
+        assert "1 had already been imported" in run_import(S2, kept).stdout
+        refused = run_import(S2, lost)
+        assert refused.returncode == 2
+        assert "has lost entries" in refused.stderr
+
+
 @pytest.mark.slow
 def test_previous_release_replicates_the_new_id_and_uses_it_once_upgraded(tmp_path):
     with MixedCluster(tmp_path, previous=[MASTER, S2], failover=False) as cluster:
@@ -172,6 +235,7 @@ def test_previous_release_replicates_the_new_id_and_uses_it_once_upgraded(tmp_pa
             assert read_on(client, kept_cursor) == (new, False)
             assert read_on(client, lost_cursor) == (new, True)
         assert cluster.request(S2, "GET", f"/logs?from={new_cursor}").status_code == 409
+        assert "differ" not in replog("doctor", "--url", cluster.url(S1)).stdout
 
         cluster.stop(S2)
         cluster.previous.remove(S2)

@@ -30,7 +30,7 @@ class Leases:
 
     Attributes:
         may_be_lost: Whether a fault exceeded P3, so that only the entries are sure to survive.
-        revoked_before: The epoch of the last election that needed --take-over or --accept-loss.
+        revoked_before: The epoch of the last election that may have given up entries.
     """
 
     def __init__(self, world: World) -> None:

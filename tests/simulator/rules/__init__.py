@@ -74,7 +74,7 @@ class RuleChecker:
         elif leadership is None:
             leadership = self.leadership = LeadershipRules(process)
             self._single_voter = SingleVoterRules(process) if leadership.is_unelected else None
-            self._losses = LossRules(process)
+            self._losses = LossRules(process, follows_loss=elections.follows_loss)
             elections.check_right_to_lead()
         single_voter = self._single_voter if self._node.core.single_voter else None
         if single_voter is not None:

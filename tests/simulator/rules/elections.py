@@ -187,16 +187,16 @@ class ElectionRules:
             rule = "a campaign needs a pre-vote or a transfer"
             self._require(is_transferee or has_pre_votes, rule, effect)
             is_voter = process.node_id in process.voters and self._may_vote
-            is_intact = not process.damage and not self._lacks_commit(process.head.last_id)
+            is_complete = process.accepts_loss or not self._lacks_commit(process.head.last_id)
+            is_intact = is_complete and not process.damage
             rule = "only a voter with an intact log campaigns"
             self._require((is_voter and is_intact) or process.takes_over, rule, process.members)
 
     @property
     def _may_vote(self) -> bool:
         process = self._process
-        has_lost_voters = (
-            process.has_lost_tail and process.membership_number < process.highest_membership
-        )
+        lacks_membership = process.membership_number < process.highest_membership
+        has_lost_voters = process.has_lost_tail and lacks_membership and not process.accepts_loss
         has_missed_take_over = process.epoch - process.head.epoch >= TAKE_OVER_EPOCH_STEP
         return not (has_lost_voters or (has_missed_take_over and process.has_had_voters))
 
@@ -230,6 +230,14 @@ class ElectionRules:
         is_agreed = 2 * agreeing > len(voters) or all(set(vote.voters) <= voters for vote in votes)
         return 1 + len(votes) == len(voters) and is_agreed
 
+    @property
+    def follows_loss(self) -> bool:
+        """Whether the election just won had a flag, or a majority that has lost its tail."""
+        process = self._process
+        votes = self._votes(process.epoch, is_pre_vote=False)
+        lost_count = process.has_lost_tail + sum(vote.has_lost_tail for vote in votes)
+        return process.takes_over or process.accepts_loss or 2 * lost_count > len(process.voters)
+
     def check_right_to_lead(self) -> None:
         """Check the step in which this process becomes a leader."""
         process = self._process
@@ -246,7 +254,7 @@ class ElectionRules:
             process.needs_recovery = has_lost_tail and not process.accepts_loss
             process.has_lost_tail = process.takes_over = False
             return
-        if is_forced:
+        if self.follows_loss:
             self._node.world.leases.revoked_before = process.epoch
         if not process.takes_over:
             is_elected = self._has_quorum(process.epoch, is_pre_vote=False)
