@@ -54,6 +54,9 @@ def test_single_node_shows_its_disk_paused_retention_and_backups(browser, tmp_pa
         result = invoke("backup", tmp_path / "copy", "--track", "offsite", "--url", url)
         assert result.exit_code == 0, result.output
         console.wait_for_text("#backups", "offsite has every entry")
+        console.wait_for_text("#retention-pause", "^Paused: it waits for the consumer backup:tape")
+        result = invoke("trim", "--to", "71", "--yes", "--url", url)
+        assert result.exit_code == 0, result.output
         console.wait_for_text("#backups .failure", "^tape lacks entries 1 to 70, which have been")
         console.wait_for_text("#retention-pause", "^$")
         page.click("#consumers-link")
