@@ -23,6 +23,26 @@ def test_only_voter_remembers_an_accepted_loss():
     assert node.core.leader.append_refusal() is None
 
 
+def test_only_voter_that_steps_down_reports_the_batch_being_written_as_in_doubt():
+    node = LoneNode("b", owner="b").boot()
+    node.tick(600)
+    node.is_disk_hung = True
+    assert node.append(concern=1).of(do.Persist)
+    [outcome] = node.receive("c", Heartbeat(node.core.epoch + 1, log_id="log")).outcomes
+    assert outcome.in_doubt_reason is do.InDoubtReason.DEPOSED
+    assert not node.resume_disk().outcomes
+
+
+def test_only_voter_that_stops_finishes_the_batch_being_written():
+    node = LoneNode("b", owner="b").boot()
+    node.tick(600)
+    node.is_disk_hung = True
+    node.append(concern=1)
+    assert not node.deliver(ev.StopRequested()).outcomes
+    [outcome] = node.resume_disk().outcomes
+    assert isinstance(outcome, do.Stored)
+
+
 @pytest.mark.parametrize("is_elected", [False, True], ids=["caught up", "elected"])
 def test_only_voter_does_not_recover_a_tail_that_it_has_regained(is_elected):
     node = LoneNode(has_lost_tail=True).boot()
