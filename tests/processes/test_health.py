@@ -66,7 +66,7 @@ def check_every_health_field(cluster: ProcessCluster) -> None:
         "damage": [], "reasons": [], "version": __version__, "settings": ANY, "tokens_error": None,
         "shares_tokens": False, "certificate_error": None, "certificate_error_codes": [],
         "trim_paused_code": None,
-        "status_detail": None,
+        "status_detail": None, "first_log_id": master["log_id"],
     }  # fmt: skip
     of_master, of_s1 = health(cluster), health(cluster, S1)
     s1_row, s2_row = of_master.pop("secondaries")
