@@ -26,6 +26,7 @@ from starlette.types import Receive, Scope, Send
 from replog.credentials.tokens import Right, TokenIdentity
 from replog.http.api_schema import (
     Parameters,
+    Responses,
     Schema,
     describe_json_response,
     describe_operation,
@@ -536,6 +537,20 @@ _ANY_JSON: Schema = {
     "items": {},
 }
 
+
+def _describe_final_responses() -> Responses:
+    """Return the success, and the errors that a sender does not get as a 503."""
+    success = describe_json_response(
+        "All records are committed. An OTLP request gets OTLP's responses instead of this body and "
+        "of problem details.",
+        Ingested,
+    )
+    refusals = ("malformed-json", "malformed-text", "too-large", "unsupported-media-type")
+    responses = describe_responses(success, *refusals, "rate-limited")
+    del responses[PROBLEMS["request-timeout"].status]
+    return responses
+
+
 INGEST_OPERATION = describe_operation(
     "ingest",
     "Store records from a log shipper or webhook",
@@ -555,15 +570,7 @@ INGEST_OPERATION = describe_operation(
         },
     },
     responses={
-        **describe_responses(
-            describe_json_response(
-                "All records are committed. An OTLP request gets OTLP's responses instead of "
-                "this body and of problem details.",
-                Ingested,
-            ),
-            *("malformed-json", "malformed-text", "too-large", "unsupported-media-type"),
-            "rate-limited",
-        ),
+        **_describe_final_responses(),
         202: describe_json_response(
             "All records are stored, but not yet on enough nodes. Do not send them again.", Ingested
         ),
