@@ -34,7 +34,7 @@ def test_empty_replacement_refuses_reads_until_it_has_the_log(tmp_path, failover
             assert response.json()["type"] == "/problems/not-ready", path
         assert scenarios.is_ready(cluster, S2)
         with replog.Client([cluster.url(S1), cluster.url(S2)]) as client:
-            assert [entry.message for entry in client.read()] == ["paid"]
+            assert [entry.message for entry in client.read(level="committed")] == ["paid"]
 
         cluster.start(MASTER)
         cluster.wait_ready(S1)
