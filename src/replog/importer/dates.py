@@ -88,7 +88,7 @@ def read_date(date: WrittenDate) -> Mapping[DateOrder, str]:
     for pattern in _EVIDENT_FORMATS:
         if iso := _to_iso(text, pattern):
             return dict.fromkeys(DateOrder, iso)
-    with_slashes = date._replace(separator="/")
+    with_slashes = WrittenDate(date.first, "/", date.second, date.third)
     readings = {order: _to_iso(text, with_slashes.format(order)) for order in DateOrder}
     return {order: iso for order, iso in readings.items() if iso}
 
