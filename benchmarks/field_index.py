@@ -36,7 +36,7 @@ def _metric(node: Node, name: str) -> float:
     return float(re.findall(rf"^replog_{name} (.+)$", text, re.MULTILINE)[0])
 
 
-def _start_build(node: Node) -> None:
+def start_build(node: Node) -> None:
     with Client(node.url, token="") as client:
         list(client.read(where={"request": "r000000001"}, limit=1))
 
@@ -63,7 +63,7 @@ def first_build(directory: Path) -> dict[str, str]:
     _remove_index(directory)
     with running_node(directory) as node:
         started, cpu_before_s = time.monotonic(), process_cpu_s(node.pid)
-        _start_build(node)
+        start_build(node)
         wait_until_built(node)
         share = _size(node.data.glob("index/*.fields.index")) / _size(node.segment_files())
         return {
@@ -79,7 +79,7 @@ def build_beside_trickle(directory: Path) -> dict[str, str]:
         _remove_index(copy)
         with running_node(copy) as node, _trickle(node):
             started = time.monotonic()
-            _start_build(node)
+            start_build(node)
             wait_until_built(node)
             elapsed_s = time.monotonic() - started
     return {"First build beside two appends a second, s": two_digits(elapsed_s)}
@@ -126,7 +126,7 @@ def _append_round(directory: Path, *, is_building: bool) -> Round:
     with running_node(directory) as node:
         _append(node, _WARM_UP_S)
         if is_building:
-            _start_build(node)
+            start_build(node)
             # The builder adjusts its pace to the appends after its first segment.
             deadline = time.monotonic() + _FIRST_SEGMENT_DEADLINE_S
             while not _metric(node, "field_index_entries") and time.monotonic() < deadline:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import platform
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -99,6 +100,17 @@ def process_cpu_s(pid: int) -> float:
     """Return the CPU time of a process, including threads that have ended (Linux only)."""
     clock_id = ~pid << 3 | 2  # Python lacks clock_getcpuclockid, which returns this.
     return time.clock_gettime(clock_id)
+
+
+def process_tree_cpu_s(pid: int) -> float:
+    """Return the CPU time of a server and its children, including those that have ended."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    ended_children_ticks = int(fields[13]) + int(fields[14])
+    total_s = process_cpu_s(pid) + ended_children_ticks / os.sysconf("SC_CLK_TCK")
+    for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+        with suppress(OSError):  # It has just ended.
+            total_s += process_cpu_s(int(child))
+    return total_s
 
 
 def time_syncs(path: Path, count: int = 200) -> list[float]:

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 
 import psycopg
 
-from benchmarks.machine import process_cpu_s
+from benchmarks.machine import process_cpu_s, process_tree_cpu_s
 from benchmarks.nodes import running_node
 from benchmarks.report import markdown_table, two_digits
 from replog import Client
@@ -42,14 +42,7 @@ class Source:
     server_pid: int | None = None
 
     def server_cpu_s(self) -> float:
-        """Return the CPU time of the server and its children, including those that have ended."""
-        ticks = 0
-        for path in Path("/proc").glob("[0-9]*/stat"):
-            with suppress(OSError):
-                fields = path.read_text().rpartition(")")[2].split()
-                if self.server_pid in {int(path.parent.name), int(fields[1])}:
-                    ticks += sum(map(int, fields[11:15]))
-        return ticks / os.sysconf("SC_CLK_TCK")
+        return 0.0 if self.server_pid is None else process_tree_cpu_s(self.server_pid)
 
 
 @dataclass(frozen=True)

@@ -8,12 +8,11 @@ of the consumer and the database, without the single node.
 from __future__ import annotations
 
 import argparse
-import os
 import sqlite3
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from multiprocessing import get_context
@@ -24,7 +23,7 @@ from uuid import uuid4
 
 from psycopg_pool import ConnectionPool
 
-from benchmarks.machine import process_cpu_s
+from benchmarks.machine import process_tree_cpu_s
 from benchmarks.nodes import running_node
 from benchmarks.report import markdown_table, two_digits
 from replog import Client, Entry
@@ -58,16 +57,7 @@ class ModelDatabase:
                 yield partial(committing, db)
 
     def server_cpu_s(self) -> float:
-        """Return the CPU time of the server and its children, including those that have ended."""
-        if (pid := self.server_pid) is None:
-            return 0.0
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        ended_children_ticks = int(fields[13]) + int(fields[14])
-        total_s = process_cpu_s(pid) + ended_children_ticks / os.sysconf("SC_CLK_TCK")
-        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-            with suppress(OSError):  # It has just ended.
-                total_s += process_cpu_s(int(child))
-        return total_s
+        return 0.0 if self.server_pid is None else process_tree_cpu_s(self.server_pid)
 
 
 @dataclass(frozen=True, slots=True)

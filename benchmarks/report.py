@@ -55,3 +55,11 @@ def table(title: str, header: Sequence[str], rows: Sequence[Sequence[str]]) -> s
         return "  " + "   ".join([first, *others])
 
     return "\n".join(["", title, line(header), *map(line, rows)])
+
+
+def replace_between(text: str, markers: tuple[str, str], content: str) -> str:
+    """Return `text` with `content` between the two markers. Raise ValueError if it lacks one."""
+    begin, end = markers
+    start = text.index(begin) + len(begin)
+    stop = text.index(end, start)
+    return f"{text[:start]}\n\n{content}\n\n{text[stop:]}"

@@ -31,13 +31,13 @@ from benchmarks.report import table
 from replog.cli.main import load_app
 from replog.core.leader.append.deduplication import KeyWindow
 from replog.core.types import EntryId
-from replog.mirror.copier import Copier, FsyncRequirements
 from replog.node.disk.directory import open_directory
 from replog.node.monitoring.status import Role
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.lines import format_time
-from tests.mirror.nats_servers import LOGIN, STREAM, NatsServers
+from replog.tools.mirror.copier import Copier, FsyncRequirements
 from tests.support.cluster import Node
+from tests.tools.mirror.nats_servers import LOGIN, STREAM, NatsServers
 
 REQUESTS_MAX = 100
 """A request is repeated this often, but at most once for every 100 entries of the log."""

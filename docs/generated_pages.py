@@ -28,7 +28,7 @@ METRIC_SOURCES = {
     "Backups": "cli/commands/backup.py",
     "The outbox relay": "cli/commands/outbox.py",
     "The mirror": "cli/commands/mirror.py",
-    "The notary": "notary/service.py",
+    "The notary": "tools/notary/service.py",
 }
 """These programs need other servers to run, so their metrics are read from their source."""
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import yaml
 
 from docs.generated_pages import markdown_table
+from replog.admin.provisioning.templates import render_template
 from replog.cli.help import SERVE_SECTIONS
-from replog.cli.provisioning.templates import render_template
-from replog.config import SETTINGS
+from replog.config.settings import SETTINGS
 
 ROOT = Path(__file__).parent.parent
 ALERTS_PAGE = ROOT / "docs/operations/monitoring.md"

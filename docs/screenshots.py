@@ -112,6 +112,7 @@ def picture_searches(page: Page, url: str) -> None:
     page.locator(".row").nth(2).click()
     expect(page.locator("#copies")).to_be_visible()
     expect(page.locator("#chart-total")).to_contain_text("entries")
+    expect(page.locator("#values")).to_contain_text("refund")
     picture(page, "console-entries")
     page.emulate_media(color_scheme="dark")
     page.set_viewport_size(SIZE | {"height": 660})
@@ -119,6 +120,7 @@ def picture_searches(page: Page, url: str) -> None:
     page.press("#find", "Enter")
     expect(page.locator("#status")).to_contain_text("These are the newest")
     expect(page.locator("#chart-total")).to_contain_text("entries")
+    expect(page.locator("#values")).to_contain_text("refund")
     page.hover("#bar-44")
     picture(page, "console-chart")
 
@@ -156,6 +158,25 @@ def picture_consumers(page: Page, url: str) -> None:
             stop.set()
 
 
+def picture_cluster(page: Page, url: str) -> None:
+    """Picture a healthy cluster, and then one with a delayed secondary."""
+    page.goto(f"{url}/console")
+    take_orders(url, 20)
+    page.reload()  # which sorts the topics
+    take_orders(url, 5)  # A page that is still loading would delay the append's response.
+    page.press("#message", "Enter")
+    take_orders(url, 3)
+    expect(page.locator("#health")).to_contain_text("The cluster is healthy")
+    picture(page, "console")
+    page.once("dialog", lambda dialog: dialog.accept())
+    page.locator("input[type=range]").last.fill("7")  # the step of 3 s
+    page.locator("#concern label").last.click()
+    take_orders(url, 10)
+    page.press("#message", "Enter")
+    take_orders(url, 1.5)
+    picture(page, "console-slow-copy")
+
+
 def main(port: int) -> None:
     """Make all pictures."""
     IMAGES.mkdir(exist_ok=True)
@@ -181,20 +202,7 @@ def main(port: int) -> None:
             page.close()
         with cluster(port, data_dir, "--fresh", "--failover", "new") as url:
             page = browser.new_page(viewport=SIZE, color_scheme="light")
-            page.goto(f"{url}/console")
-            take_orders(url, 20)
-            page.reload()  # which sorts the topics
-            take_orders(url, 5)  # A page that is still loading would delay the append's response.
-            page.press("#message", "Enter")
-            take_orders(url, 3)
-            expect(page.locator("#health")).to_contain_text("The cluster is healthy")
-            picture(page, "console")
-            page.locator("input[type=range]").last.fill("7")  # the step of 3 s
-            page.locator("#concern label").last.click()
-            take_orders(url, 10)
-            page.press("#message", "Enter")
-            take_orders(url, 1.5)
-            picture(page, "console-slow-copy")
+            picture_cluster(page, url)
             page.close()
         with cluster(port, data_dir, "--lab", "--fresh"):
             page = browser.new_page(viewport=SIZE, color_scheme="light")

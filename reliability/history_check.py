@@ -9,8 +9,8 @@ from pathlib import Path
 from reliability.disks import DiskContents
 from reliability.harness import Counts, Violation
 from reliability.recording import Recording
-from replog.history.checker import check_history
-from replog.history.findings import summarize_findings
+from replog.tools.history.checker import check_history
+from replog.tools.history.findings import summarize_findings
 
 FINDINGS_MAX = 5
 """The maximum number of findings of one kind in a message. One fault can cause thousands."""

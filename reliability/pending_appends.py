@@ -10,7 +10,7 @@ from itertools import count
 from select import select
 
 from reliability.recording import Post, Recording, Response, record_response
-from replog.history.records import AppendRecord
+from replog.tools.history.records import AppendRecord
 
 _numbers = count(1_000)
 """A source of unique client numbers, because one client may have only one open request."""

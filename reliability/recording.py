@@ -1,6 +1,6 @@
 """Clients that append to and read from a cluster, and record requests and responses.
 
-The output is a history for `replog check`. See `replog.history.records`.
+The output is a history for `replog check`. See `replog.tools.history.records`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ import msgspec
 
 from reliability.credentials import Credentials
 from reliability.expectations import Consumer, Topics, Trims
-from replog.history.records import (
+from replog.http.problem_types import PROBLEMS
+from replog.tools.history.records import (
     AppendRecord,
     DiskRecord,
     FaultRecord,
@@ -28,7 +29,6 @@ from replog.history.records import (
     NodesRecord,
     ReadRecord,
 )
-from replog.http.problem_types import PROBLEMS
 
 Outcome = Literal["ok", "pending", "refused", "unknown"]
 

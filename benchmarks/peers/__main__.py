@@ -30,7 +30,7 @@ from benchmarks.peers.clusters import CATCH_UP_S, PEERS, REPLOG, Cluster, Replog
 from benchmarks.peers.libraries import LIBRARIES, measure_library
 from benchmarks.peers.load import Sample, measure
 from benchmarks.peers.programs import Program
-from replog.cli.run.process import stop_signals
+from replog.common.process import stop_signals
 
 CLIENTS = [1, 32, 256]
 

@@ -14,7 +14,7 @@ from benchmarks.peers.bulk_clients import METHODS, Work
 from benchmarks.peers.libraries import LibrarySample
 from benchmarks.peers.load import Sample
 from benchmarks.peers.slow_disk import DELAY_MS
-from benchmarks.report import markdown_table, summarize, two_digits
+from benchmarks.report import markdown_table, replace_between, summarize, two_digits
 
 README = "README.md"
 PAGE = "docs/reference/benchmarks.md"
@@ -272,14 +272,15 @@ def _count(number: int, noun: str) -> str:
 
 def write(report: Report, root: Path) -> None:
     """Replace the report's part of the documents, or change nothing if a marker is missing."""
-    updated, (begin, end) = {}, report.markers
+    updated = {}
     for name, generated in ((README, report.summary), (report.page, report.details)):
         if generated is None:
             continue
-        before, _, rest = (root / name).read_text().partition(begin)
-        _, found_end, after = rest.partition(end)
-        if not found_end:
-            raise BenchmarkError(f"{name} must contain the lines {begin} and {end}")
-        updated[name] = f"{before}{begin}\n\n{generated}\n\n{end}{after}"
+        text = (root / name).read_text()
+        try:
+            updated[name] = replace_between(text, report.markers, generated)
+        except ValueError:
+            begin, end = report.markers
+            raise BenchmarkError(f"{name} must contain the lines {begin} and {end}") from None
     for name, text in updated.items():
         (root / name).write_text(text)

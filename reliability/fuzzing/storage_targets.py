@@ -36,7 +36,6 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId, Position
-from replog.history.parser import HistoryError, read_history
 from replog.storage.files import segment_name
 from replog.storage.format.batches import GENESIS_BOUNDARY, BadBatch, iter_batch_spans
 from replog.storage.format.lines import (
@@ -59,6 +58,7 @@ from replog.storage.node_state import (
     load_node_state,
 )
 from replog.storage.recovery.scan import SegmentFile, quick_check, scan_file
+from replog.tools.history.parser import HistoryError, read_history
 from replog.transport.codec import Codec
 from tests.support import format1
 from tests.support.receiver import scan_run, verify_run

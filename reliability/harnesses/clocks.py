@@ -24,7 +24,7 @@ from reliability.disks import segment_files
 from reliability.harness import Counts, Harness, Violation, mode_of
 from reliability.recording import Recording, RecordingClient
 from reliability.workload import Clients
-from replog.history.records import AppendRecord
+from replog.tools.history.records import AppendRecord
 from tests.support.clocks import NodeClock
 from tests.support.cluster import MASTER, S1, S2, call, wait_live
 from tests.support.prerequisites import FAKETIME

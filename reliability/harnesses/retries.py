@@ -19,7 +19,7 @@ from reliability.pending_appends import PendingAppend
 from reliability.recording import RecordingClient, summarize
 from reliability.storm import Storm
 from reliability.workload import Clients
-from replog.history.records import AppendRecord
+from replog.tools.history.records import AppendRecord
 from tests.support.cluster import wait_live
 from tests.support.waiting import DEADLINE_S, wait_until
 

@@ -17,7 +17,7 @@ from reliability.recording import Recording, RecordingClient, summarize
 from reliability.storm import Storm
 from reliability.workload import Clients
 from replog import Client, ClientError
-from replog.history.records import AppendRecord
+from replog.tools.history.records import AppendRecord
 from tests.support.cluster import Cluster, wait_live
 from tests.support.waiting import wait_until
 

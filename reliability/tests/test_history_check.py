@@ -9,8 +9,8 @@ import pytest
 from reliability.harness import Violation
 from reliability.history_check import FINDINGS_MAX, assert_guarantees_hold, assert_no_defects
 from reliability.recording import Recording, Response, record_response
-from replog.history.records import AppendRecord
-from tests.history.builder import HistoryBuilder
+from replog.tools.history.records import AppendRecord
+from tests.tools.history.builder import HistoryBuilder
 
 
 def test_checked_operations_are_counted(tmp_path: Path) -> None:

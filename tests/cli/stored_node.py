@@ -3,9 +3,6 @@
 import os
 from contextlib import closing
 
-from replog.backup.backup import Backup
-from replog.cli.backups.backup_location import open_store
-from replog.cli.backups.directory_check import verify_directory
 from replog.core.membership import Members
 from replog.node.disk.directory import lock_directory, state_path
 from replog.storage.files import PosixFilesystem, segment_name
@@ -14,6 +11,9 @@ from replog.storage.format.listing import SegmentListing
 from replog.storage.format.trailers import TrailerFields
 from replog.storage.log import Log
 from replog.storage.node_state import StoredNodeState, store_node_state
+from replog.tools.backup.backup import Backup
+from replog.tools.backup.location import open_store
+from replog.tools.backup.source_check import verify_directory
 from tests.storage.logs import LOG_ID, TIME_MS, listed_segments
 
 MESSAGES = [

@@ -3,8 +3,8 @@
 import pytest
 
 from replog import Client
-from replog.cli.nodes.node_client import Endpoints
-from replog.cli.output import ExitCode
+from replog.admin.nodes.node_client import Endpoints
+from replog.common.exit_codes import ExitCode
 from tests.cli.runner import invoke
 
 URLS = "https://127.0.0.1:1,https://127.0.0.1:2"

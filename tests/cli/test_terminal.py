@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli.terminal import FilteredOutput, find_secrets
+from replog.common.terminal import FilteredOutput, find_secrets
 from tests.cli import runner
 from tests.cli.scripted_node import ScriptedResponse
 from tests.support.cluster import clean_environment

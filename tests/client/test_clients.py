@@ -374,8 +374,8 @@ def test_wrong_arguments_are_refused_before_anything_is_sent(harness):
             client.append_many(["a"], key="")
         with pytest.raises(ValueError, match="1 to 255"):
             client.append("a", key=256 * "k")
-        with pytest.raises(ValueError, match="one of from_, last and since"):
-            client.read(1, last=2)
+        with pytest.raises(ValueError, match="either from_ or since"):
+            client.read(1, since="1h")
     assert harness.cluster.requests == []
 
 

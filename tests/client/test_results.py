@@ -15,6 +15,7 @@ from replog.client import (
     AppendedMany,
     AsyncTicket,
     Consumer,
+    Counts,
     Entry,
     NodeStatus,
     Problem,
@@ -30,6 +31,7 @@ FACTORIES = {
     Appended: lambda number: Appended(number, False, False, 1, 3, "key"),
     AppendedMany: lambda number: AppendedMany(1, number, False, False, 1, 3, "key"),
     Consumer: lambda number: Consumer(name="mail", handled_id=number, lag=0),
+    Counts: lambda number: Counts(number, 0, 1, trimmed=False, groups=[("paid", number)]),
     Entry: lambda number: Entry(number, "paid"),
     NodeStatus: lambda number: NodeStatus(role="master", status="ok", last_id=number),
     Problem: lambda number: Problem("trimmed", number, "title", "detail", False, "a"),
@@ -37,7 +39,7 @@ FACTORIES = {
     Status: lambda number: Status((), {"a": f"reason {number}"}),
     Topic: lambda number: Topic("orders", 1, number),
 }
-WITH_A_DICT = {Consumer, Problem, Status}
+WITH_A_DICT_OR_LIST = {Consumer, Counts, Problem, Status}
 
 
 def test_every_public_result_type_has_a_factory():
@@ -59,7 +61,7 @@ def test_inequality_is_the_opposite_of_equality(kind):
 @pytest.mark.parametrize("kind", FACTORIES)
 def test_equal_results_have_one_hash_or_are_unhashable(kind):
     create = FACTORIES[kind]
-    if kind in WITH_A_DICT:
+    if kind in WITH_A_DICT_OR_LIST:
         with pytest.raises(TypeError):
             hash(create(1))
     else:

@@ -12,7 +12,9 @@ from playwright.sync_api import Browser, Page
 from replog.http.routes.administration.cluster import ClusterView
 from tests.support.waiting import wait_until
 
-NETWORK_ERRORS = re.compile("ERR_(CONNECTION_(REFUSED|RESET)|EMPTY_RESPONSE|NETWORK_CHANGED)")
+NETWORK_ERRORS = re.compile(
+    "ERR_(CONNECTION_(REFUSED|RESET)|EMPTY_RESPONSE|NETWORK_CHANGED|SOCKET_NOT_CONNECTED)"
+)
 """Browser errors that a killed node causes, possibly in the middle of a response.
 
 Chromium also aborts requests when an address of the machine changes, as it does in Docker tests.
@@ -65,6 +67,24 @@ class Console:
             explain=lambda: f"{current_text()}\n{self.page.inner_text('body')}\n{self.errors}",
         )
         return current_text()
+
+    def wait(self, condition: Callable[[], object], what: str) -> None:
+        """Wait for an event's effect. Playwright calls handlers only within a call of its own."""
+
+        def is_met() -> bool:
+            self.page.wait_for_timeout(0)
+            return bool(condition())
+
+        wait_until(is_met, what)
+
+    def record_requests(self, method: str) -> list[dict]:
+        """Return the list to which the body of each later request with this method is added."""
+        bodies: list[dict] = []
+        self.page.on(
+            "request",
+            lambda request: request.method == method and bodies.append(request.post_data_json),
+        )
+        return bodies
 
     def submit(self, selector: str, text: str) -> None:
         self.page.fill(selector, text)

@@ -9,6 +9,7 @@ from replog import Client
 from tests.cli.runner import invoke
 from tests.console.page import Console
 from tests.support.cluster import ProcessCluster
+from tests.support.formulas import GUARDED_CELLS, HARMLESS_TEXTS
 from tests.support.tools import needs
 
 pytestmark = [pytest.mark.slow, needs("chromium")]
@@ -18,8 +19,13 @@ PIECES = [
     "-1",
     "E5",
     ".5",
+    ";+",
+    "\n-",
 ]
 MESSAGES = [
+    *GUARDED_CELLS,
+    *HARMLESS_TEXTS,
+    '{"url": "\\/x"}',
     '{"a": 12345678901234567890.10, "a": -1E5, "b": [{"c": null}, {"c": [true, {}]}]}',
     '{"b.c": "dotted", "b.c.d": 1, "bc": 2, "url": "\\/x"}',
     '[{"a": "half of a pair: \\ud83d"}]',

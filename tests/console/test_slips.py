@@ -1,13 +1,14 @@
-"""With a token, no slip in the console multiplies an entry or delays replication."""
+"""No slip in the console multiplies an action, and an experiment needs a confirmation."""
+
+import json
 
 import pytest
 
 from tests.console.page import Console
 from tests.support import scenarios
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.tools import needs
-from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, needs("chromium")]
 
@@ -30,14 +31,21 @@ def console(cluster, browser):
     console.close(expected="401")
 
 
-def record_requests(console, method):
-    """Return the list to which the body of each later request with this method is added."""
-    bodies = []
-    console.page.on(
-        "request",
-        lambda request: request.method == method and bodies.append(request.post_data_json),
-    )
-    return bodies
+@pytest.fixture(scope="module")
+def open_cluster(tmp_path_factory):
+    with ProcessCluster(tmp_path_factory.mktemp("open"), secondaries=1) as cluster:
+        cluster.start_all()
+        scenarios.wait_linked(cluster)
+        yield cluster
+
+
+@pytest.fixture
+def open_console(open_cluster, browser):
+    """The Cluster view of a node that needs no token."""
+    console = Console(browser, open_cluster.url(MASTER))
+    console.wait_for_text("#health", "The cluster is healthy")
+    yield console
+    console.close()
 
 
 def answer_dialog(console, *, accept):
@@ -55,15 +63,12 @@ def answer_dialog(console, *, accept):
     return questions
 
 
-def wait(console, condition, what):
-    # Playwright calls event handlers only within a call of its own.
-    wait_until(lambda: console.page.evaluate("true") and condition(), what)
-
-
 @pytest.mark.parametrize("held_in", [None, "#message", "#topic", "#append .primary"])
-def test_double_click_or_held_enter_key_sends_one_append(console, held_in):
+@pytest.mark.parametrize("fixture", ["console", "open_console"])
+def test_double_click_or_held_enter_key_sends_one_append(request, fixture, held_in):
+    console = request.getfixturevalue(fixture)
     page = console.page
-    appends = record_requests(console, "POST")
+    appends = console.record_requests("POST")
     page.fill("#message", "once")
     if held_in is None:
         page.dblclick("#append .primary", delay=60)
@@ -73,15 +78,72 @@ def test_double_click_or_held_enter_key_sends_one_append(console, held_in):
             page.keyboard.down("Enter")
         page.keyboard.up("Enter")
     console.submit("#message", "the end")
-    wait(
-        console, lambda: appends and appends[-1]["message"] == "the end", "the last append is sent"
-    )
+    console.wait(lambda: appends and appends[-1]["message"] == "the end", "the last append is sent")
     assert [body["message"] for body in appends] == ["once", "the end"]
 
 
-def test_appends_repeat_only_after_a_confirmation(console):
+def test_held_shift_and_enter_adds_line_breaks(open_console):
+    page = open_console.page
+    page.fill("#message", "a")
+    for key in ("Shift", "Enter", "Enter", "Enter"):
+        page.keyboard.down(key)
+    assert page.input_value("#message") == "a\n\n\n"
+
+
+def click_twice(page, selector, *, between):
+    """Double-click as slowly as a user may: `between` waits for the effect of the first click."""
+    page.click(selector)
+    between()
+    page.mouse.down(click_count=2)
+    page.mouse.up(click_count=2)
+
+
+def test_double_click_on_stop_does_not_restart_the_appends(open_console):
+    page = open_console.page
+    page.select_option("#append-rate", "1")
+    answer_dialog(open_console, accept=True)
+    page.click("#append .primary")
+    page.dblclick("#append .primary")
+    assert page.inner_text("#append .primary") == "Append"
+
+
+def test_double_click_requests_one_retry(open_cluster, open_console):
+    page = open_console.page
+    last = scenarios.append(open_cluster, "bounces", w=1)
+    url = f"{open_cluster.url(MASTER)}/consumers/mailer"
+    run = call("POST", url, body=json.dumps({"holder": "h1"})).json()
+    progress = {"lease": run["lease"], "handled_id": last, "failed": {last: "OSError"}}
+    assert call("PUT", url, body=json.dumps(progress)).is_success
+    # The entry stays on the list, as it does if the retry fails at once.
+    page.route("**/retry", lambda route: route.fulfill(json={}))
+    retries = open_console.record_requests("POST")
+    page.click("#consumers-link")
+    click_twice(
+        page,
+        ".undelivered .retry",
+        between=lambda: open_console.wait_for_text("#outcome", "has been asked"),
+    )
+    page.click("#close-outcome")
+    assert len(retries) == 1
+
+
+def test_double_click_does_not_cancel_the_download_that_it_starts(open_cluster, open_console):
+    page = open_console.page
+    scenarios.append(open_cluster, "to save", w=1)
+    open_console.submit("#find", "save")
+    open_console.wait_for_text("#status", "^1 found")
+    held = []
+    page.route("**/logs?*", held.append)
+    click_twice(page, "#download", between=lambda: open_console.wait(lambda: held, "it starts"))
+    assert "Cancel" in page.inner_text("#download")
+    page.unroute_all(behavior="ignoreErrors")
+
+
+@pytest.mark.parametrize("fixture", ["console", "open_console"])
+def test_appends_repeat_only_after_a_confirmation(request, fixture):
+    console = request.getfixturevalue(fixture)
     page = console.page
-    appends = record_requests(console, "POST")
+    appends = console.record_requests("POST")
     page.fill("#message", "user 17")
     page.select_option("#append-rate", "20")
     questions = answer_dialog(console, accept=False)
@@ -90,17 +152,19 @@ def test_appends_repeat_only_after_a_confirmation(console):
 
     answer_dialog(console, accept=True)
     page.click("#append .primary")
-    wait(console, lambda: len(appends) > 2, "the appends repeat")
+    console.wait(lambda: len(appends) > 2, "the appends repeat")
     page.click("#append .primary")
     assert page.inner_text("#append .primary") == "Append"
 
 
-def test_delay_starts_only_after_a_confirmation_and_ends_without_one(console):
-    requests = record_requests(console, "PUT")
+@pytest.mark.parametrize("fixture", ["console", "open_console"])
+def test_delay_starts_only_after_a_confirmation_and_ends_without_one(request, fixture):
+    console = request.getfixturevalue(fixture)
+    requests = console.record_requests("PUT")
     slider = console.page.locator("input[type=range]:visible").first
     questions = answer_dialog(console, accept=False)
     slider.press("End")
-    wait(console, lambda: slider.input_value() == "0", "the slider returns")
+    console.wait(lambda: slider.input_value() == "0", "the slider returns")
     assert (len(questions), requests) == (1, [])
 
     answer_dialog(console, accept=True)

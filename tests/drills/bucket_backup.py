@@ -3,8 +3,8 @@
 import os
 from unittest.mock import patch
 
-from replog.backup.bucket import Bucket
 from replog.testing import free_ports
+from replog.tools.backup.bucket import Bucket
 from tests.drills.programs import Program
 from tests.support.seaweedfs import ACCESS_KEY, SECRET_KEY, s3_environment
 from tests.support.units import read_environment

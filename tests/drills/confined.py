@@ -9,10 +9,15 @@ import os
 import pwd
 import sys
 from dataclasses import asdict, replace
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
-from replog.cli.provisioning import service
 from tests.support import patched
+
+# Older releases also run this module, and have the installer in `cli`.
+_INSTALLER = "replog.admin" if find_spec("replog.admin") else "replog.cli"
+service = import_module(f"{_INSTALLER}.provisioning.service")
 
 
 def main() -> None:
@@ -33,9 +38,8 @@ def main() -> None:
 
 
 def _confine_service_command(root: str) -> None:
-    # Older releases also run this module, and lack the package.
-    from replog.cli.services import plan, systemd  # noqa: PLC0415
-
+    plan = import_module(f"{_INSTALLER}.services.plan")
+    systemd = import_module(f"{_INSTALLER}.services.systemd")
     service.check_systemd = lambda: None
     plan.HIDDEN_DIRECTORIES = (f"{root}/root",)  # The whole machine is in a temporary directory.
     systemd.RUNTIME_DIRECTORY = Path(root, "run")

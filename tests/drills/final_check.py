@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from replog.history.checker import check_history
-from replog.history.findings import summarize_findings
-from replog.history.records import AppendRecord, DiskRecord, HistoryRecord, NodesRecord
+from replog.tools.history.checker import check_history
+from replog.tools.history.findings import summarize_findings
+from replog.tools.history.records import AppendRecord, DiskRecord, HistoryRecord, NodesRecord
 from tests.drills.machines import Machine, Output
 from tests.drills.programs import QUIET_TOPIC, Marker, Sent, read_log
 from tests.support.old_log import OldLog

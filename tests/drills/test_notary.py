@@ -6,8 +6,8 @@ from functools import partial
 
 import yaml
 
-from replog.notary import verify
 from replog.testing import free_ports
+from replog.tools.notary import verify
 from tests.drills import recovery
 from tests.drills.bucket_backup import BucketBackup
 from tests.drills.machines import Machine

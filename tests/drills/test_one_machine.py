@@ -3,7 +3,7 @@
 import shutil
 import socket
 
-from replog.cli.output import ExitCode
+from replog.common.exit_codes import ExitCode
 from replog.testing import free_ports
 from tests.drills import recovery
 from tests.drills.cluster import DeployedCluster

@@ -15,7 +15,8 @@ from replog.http.app import create_app
 from replog.http.limits import ClientTimeouts, Limits
 from replog.http.peers.peer_client import NoResponseError, PeerClient
 from replog.http.server import listener
-from replog.http.server.connection import BufferBudget, HttpProtocol, ServerState, SharedBodyBudget
+from replog.http.server.budgets import BufferBudget, SharedBodyBudget
+from replog.http.server.connection import HttpProtocol, ServerState
 from replog.node.monitoring.status import Role
 from tests.http.fake_node import FakeNode
 from tests.http.raw import Connection, request_bytes

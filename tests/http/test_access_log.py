@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from replog.common.observability import ACCESS_LOGGER
 from replog.credentials.tokens import Right, TokensFile, add_token
 from replog.http.access_log import (
     FAILURES_MAX,
@@ -16,7 +17,6 @@ from replog.http.auth import Access
 from replog.http.request_parser import parse_head
 from replog.http.routes.read.openapi import READ_OPERATION
 from replog.http.routing import Route, RouteTable
-from replog.observability import ACCESS_LOGGER
 from tests.http.raw import request_bytes
 
 

@@ -19,7 +19,7 @@ from replog.http.routes.administration.checks import checks_routes
 from replog.http.routes.read.request import selection_for
 from replog.node.monitoring.status import Role
 from replog.node.startup.setting_checks import SetupWarning, WarningKind
-from replog.topic_filter import TopicFilter
+from replog.query.topic_filter import TopicFilter
 from tests.http.fake_node import URLS, FakeNode
 from tests.http.raw import request_bytes
 
@@ -92,8 +92,13 @@ def test_limited_token_reads_only_its_topics_and_empty_pages(secured):
         "/logs?topic=acme/*&where=a=1&where=b=2": True,
         "/logs/stream?topic=acme/a": True,
         "/logs?limit=0&since=2026-01-01": True,
-        "/logs": False,
-        "/logs?limit=1": False,
+        "/logs": True,  # These routes apply the token's prefixes.
+        "/logs?limit=1": True,
+        "/logs/stream": True,
+        "/logs/1": True,
+        "/topics": True,
+        "/logs?with=leaf": False,
+        "/logs?with=leaf&topic=acme/a": True,
         "/logs?topic=acme*": False,
         "/logs?topic=beta/acme/a": False,
         "/logs?topic=beta/a&topic=acme/a": False,
@@ -111,15 +116,9 @@ def test_limited_token_reads_only_its_topics_and_empty_pages(secured):
         "/logs?topic=acme/%ff": True,
         "/logs?topic=acme/*x": True,
         "/logs?topic=acme/a&limit=1&limit=2": False,
-        "/logs?limit=0&min_id=1&min_id=2": False,
-        "/logs?limit=1&limit=0": False,
-        "/logs/stream?limit=0": False,
-        "/logs/1?topic=acme/a": False,
+        "/logs?limit=0&topic=beta/a": False,
         "/segments?topic=acme/a": False,
-        "/topics?topic=acme/a": False,
     }
-    for search in ("topic=beta/a", "contains=bob", "where=a=1", "by=beta", "last=1"):
-        expected[f"/logs?limit=0&{search}"] = False
     assert {target: secured.access.allows(head_of(ACME, target)) for target in expected} == expected
 
 
@@ -223,6 +222,12 @@ async def test_reasons_for_not_being_ready_need_a_token(secured):
 def test_search_hides_other_topics_from_a_limited_token(secured):
     holder = secured.access.holder(head_of(ACME).fields)
     assert selection_for(holder, TopicFilter.parse("acme/*"), Mock(), Mock()).hides_other_topics
+
+
+def test_token_that_is_revoked_after_its_authorization_selects_nothing(secured):
+    holder = secured.access.holder(head_of("revoked").fields)
+    with pytest.raises(HttpError):
+        selection_for(holder, None, Mock(), None)
 
 
 async def test_limited_token_can_neither_change_nor_find_the_consumer_of_another(any_node):

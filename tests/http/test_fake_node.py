@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
-from replog.config import load_settings
+from replog.config.loading import load_settings
 from replog.core.effects import AppendPending, RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
 from replog.http.routes.administration.health import health_fields

@@ -15,7 +15,7 @@ POLICY = {
     None: "GET /livez, GET /readyz, GET /docs, GET /openapi.json, GET /problems, GET /problems/1, "
     "GET /console",
     Right.READ: "GET /logs, GET /logs/1, GET /logs/stream, GET /topics, GET /segments, "
-    "GET /segments/1",
+    "GET /segments/1, GET /logs/counts",
     Right.APPEND: "POST /logs, POST /ingest/1, GET /logs/1/acks, GET /logs/acks",
     Right.CONSUME: "POST /consumers/1, PUT /consumers/1, DELETE /consumers/1, "
     "POST /consumers/1/failed/1/retry, DELETE /consumers/1/failed/1",

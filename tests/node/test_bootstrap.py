@@ -81,7 +81,7 @@ async def test_each_start_draws_its_own_random_values(drive):
     first, second = node.core, (await node.restart()).core
     assert first.config.incarnation != second.config.incarnation
     assert first.config.new_log_id != second.config.new_log_id
-    assert first._uniform(0, 1) != second._uniform(0, 1)
+    assert first._timer._uniform(0, 1) != second._timer._uniform(0, 1)
 
 
 async def test_node_with_shared_tokens_creates_a_log_only_with_all_other_nodes(drive, tmp_path):

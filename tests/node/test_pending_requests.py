@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from replog.common.observability import REPEATS_MAX, RepeatFilter
 from replog.core.effects import AnswerRead, AppendPending, RefusalReason, Refused, Stored
 from replog.core.events import AppendRequested, AppendsRequested, ReadRequested, RequestAbandoned
 from replog.core.types import EntryId
@@ -16,7 +17,6 @@ from replog.node.pending_requests import (
     NodeFailedError,
     PendingRequests,
 )
-from replog.observability import REPEATS_MAX, RepeatFilter
 from tests.support.waiting import DEADLINE_S
 
 

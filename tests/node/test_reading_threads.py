@@ -91,8 +91,12 @@ async def test_entry_with_metadata_is_read_on_the_event_loop_unless_it_is_large(
     reader, topics = master.node.reader, master.node.topics
     await master.stored("three")
     expected, _ = await topics.lines_for_range(3, 3, MERKLE_LEAF_FIELDS)
-    assert reader.try_read_entry(3, MERKLE_LEAF_FIELDS) == expected
-    assert reader.try_read_entry(2, MERKLE_LEAF_FIELDS) is None
+    assert reader.try_read_entries(3, 3, MERKLE_LEAF_FIELDS) == expected
+    assert reader.try_read_entries(2, 2, MERKLE_LEAF_FIELDS) is None
+    assert reader.try_read_entries(1, 3, MERKLE_LEAF_FIELDS) is None
+    await master.stored("four")
+    expected, _ = await topics.lines_for_range(3, 4, MERKLE_LEAF_FIELDS)
+    assert reader.try_read_entries(3, 4, MERKLE_LEAF_FIELDS) == expected
 
 
 async def test_unverified_page_is_not_read_on_the_event_loop(nodes, read):
@@ -105,7 +109,7 @@ async def test_unverified_page_is_not_read_on_the_event_loop(nodes, read):
     await master.ready()
     assert len(master.segments()) == 2
     assert master.node.reader.try_read_page(EntryId(1), EntryId(1)) is None
-    assert master.node.reader.try_read_entry(EntryId(1), MERKLE_LEAF_FIELDS) is None
+    assert master.node.reader.try_read_entries(1, 1, MERKLE_LEAF_FIELDS) is None
     lines = [chunk async for chunk in master.node.reader.read(EntryId(1), EntryId(1))]
     assert sum(map(len, lines)) > len(MIB)
     assert set(read) == {"replog-reader"}

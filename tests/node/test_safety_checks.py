@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from replog.config import load_settings
+from replog.config.loading import load_settings
 from replog.core.errors import ConfigurationError
 from replog.node.startup.safety_checks import (
     remember_tokens,

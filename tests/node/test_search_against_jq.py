@@ -30,9 +30,9 @@ from replog.node.disk.directory import lock_directory
 from replog.node.reading.read_plan import ReadPlan, Selection
 from replog.node.reading.reads import CommitWatcher
 from replog.node.reading.topics import TopicReader
+from replog.query.condition_parser import ConditionError, parse_conditions
 from replog.storage.files import PosixFilesystem
 from replog.storage.search import field_table
-from replog.storage.search.condition_parser import ConditionError, parse_conditions
 from replog.storage.search.search import SearchFilter, check_candidates
 from tests.cli import stored_node
 from tests.cli.runner import invoke

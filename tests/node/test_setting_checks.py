@@ -2,7 +2,7 @@
 
 import pytest
 
-from replog.config import load_settings
+from replog.config.loading import load_settings
 from replog.node.startup.setting_checks import Circumstances, ineffective_settings
 
 ELECTED = {"is_master": True, "has_failover": True, "nodes": 3}

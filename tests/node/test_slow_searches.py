@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import threading
 from contextlib import closing
 from types import SimpleNamespace
@@ -15,11 +16,11 @@ from replog.node.reading.read_plan import ReadPlan, Selection
 from replog.node.reading.reads import CommitWatcher
 from replog.node.reading.search_steps import SearchSteps
 from replog.node.reading.topics import SEARCH_THREADS, TopicReader
+from replog.query.condition_parser import parse_conditions
 from replog.storage.files import PosixFilesystem
 from replog.storage.reading.lookup import batches_at
 from replog.storage.search import range_index
 from replog.storage.search import search as storage_search
-from replog.storage.search.condition_parser import parse_conditions
 from replog.storage.search.search import SearchFilter, matching_ids
 from tests.storage.logs import append, build_field_index, open_log
 from tests.support.nodes import until
@@ -35,11 +36,11 @@ def where(*texts, **others):
 
 
 def message(id_):
-    """Every message has the texts of all searches, so only decoding can rule it out."""
+    """Every message has the texts of all searches, and a NaN, so it must be decoded in full."""
     day = 10 + id_ % 7
     name = "Zoë" if id_ % 5 else "ëoZ"
     fields = {"n": id_ % 3, "at": f"2026-03-{day}T12:00:00Z", "name": name, "x": [0, 1, 2, "Zo"]}
-    return json.dumps({**fields, "rare": id_ % 11 == 0}, ensure_ascii=id_ % 4 != 0)
+    return json.dumps({**fields, "rare": id_ % 11 == 0, "y": math.nan}, ensure_ascii=id_ % 4 != 0)
 
 
 SEARCHES = {

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import signal
+import socket
 import sys
+from contextlib import contextmanager
 
 import pytest
 
@@ -65,6 +67,68 @@ def test_continuous_backup_survives_the_loss_of_its_node(s3, tmp_path, failover)
     assert (restored.exit_code, restored.stdout) == (0, f"{last_id}\n"), restored.output
 
 
+@contextmanager
+def idle_follower(s3, tmp_path, cluster):
+    """Yield a `backup --follow` that has copied entry 1, and whose next round is an hour away."""
+    url = cluster.start_all().url(MASTER)
+    output = tmp_path / "backup.log"
+    output.touch()
+    assert invoke("append", "copied", "--url", url).exit_code == 0
+    words = ["backup", f"s3://logs/{tmp_path.name}", "--follow", "--every", "1h", "--url", url]
+    backup = launch(words, clean_environment(s3), output)
+    try:
+        wait_until(lambda: "1 to 1" in output.read_text(), "a round", explain=output.read_text)
+        yield backup
+    finally:
+        backup.kill()
+        backup.wait(DEADLINE_S)
+
+
+def test_stopped_follower_uploads_its_last_interval(s3, tmp_path):
+    with (
+        ProcessCluster(tmp_path, secondaries=0) as cluster,
+        idle_follower(s3, tmp_path, cluster) as backup,
+    ):
+        assert invoke("append", "last", "--url", cluster.url(MASTER)).exit_code == 0
+        backup.send_signal(signal.SIGTERM)
+        assert backup.wait(DEADLINE_S) == 0
+    copied = invoke("get", "--backup", f"s3://logs/{tmp_path.name}", env=s3)
+    assert copied.stdout == "1\tcopied\n2\tlast\n"
+
+
+@pytest.mark.slow
+def test_follower_of_a_stopped_cluster_stops_with_a_warning(s3, tmp_path):
+    with (
+        ProcessCluster(tmp_path, secondaries=0) as cluster,
+        idle_follower(s3, tmp_path, cluster) as backup,
+    ):
+        cluster.kill(MASTER)
+        backup.send_signal(signal.SIGTERM)
+        assert backup.wait(DEADLINE_S) == 0
+    assert "newer entries may exist" in (tmp_path / "backup.log").read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("is_repeated", "exit_code"), [(False, 1), (True, 130)])
+def test_follower_with_a_hung_bucket_stops_without_success(tmp_path, is_repeated, exit_code):
+    output = tmp_path / "backup.log"
+    with socket.create_server(("127.0.0.1", 0)) as bucket:
+        bucket.settimeout(DEADLINE_S)
+        endpoint = f"http://127.0.0.1:{bucket.getsockname()[1]}"
+        words = ["backup", "s3://logs/hung", "--follow", "--url", endpoint]
+        backup = launch(words, clean_environment(s3_environment(endpoint)), output)
+        try:
+            with bucket.accept()[0]:
+                backup.send_signal(signal.SIGINT)
+                wait_until(lambda: "last entries" in output.read_text(), "the stop begins")
+                if is_repeated:
+                    backup.send_signal(signal.SIGINT)
+                assert backup.wait(DEADLINE_S) == exit_code, output.read_text()
+        finally:
+            backup.kill()
+            backup.wait(DEADLINE_S)
+
+
 @pytest.mark.slow
 def test_read_only_search_is_complete_while_the_backup_follows_a_failover(s3, tmp_path):
     location, output = "s3://logs/searched", tmp_path / "backup.log"
@@ -99,7 +163,7 @@ def test_read_only_search_is_complete_while_the_backup_follows_a_failover(s3, tm
 
 @pytest.mark.slow
 def test_backup_and_restore_show_progress_on_a_terminal(s3, tmp_path):
-    program = "import replog.cli.output as o, replog.__main__ as m"
+    program = "import replog.common.printing as o, replog.__main__ as m"
     program += "; o.PROGRESS_INTERVAL_S = 0; m.main()"
 
     def shown(arguments):

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from replog.cli.output import ExitCode
+from replog.common.exit_codes import ExitCode
 from replog.testing import free_ports
 from tests.support.cluster import MASTER, S1, S2, Node
 from tests.support.joined_cluster import JoinedCluster

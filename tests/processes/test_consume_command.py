@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from replog import Client
-from replog.cli.output import ExitCode
+from replog.common.exit_codes import ExitCode
 from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster, call
 from tests.support.old_log import OldLog

@@ -166,7 +166,7 @@ def test_limited_token_consumes_its_prefix_through_a_secondary_and_owns_the_cons
     for url in cluster.urls:
         moved = httpx2.put(f"{url}/consumers/{name}", json={"handled_id": 1}, headers=headers)
         assert moved.status_code == 403
-        assert httpx2.get(f"{url}/logs?limit=1", headers=headers).status_code == 403
+        assert httpx2.get(f"{url}/logs?topic=*&limit=1", headers=headers).status_code == 403
 
 
 def test_after_that_returns_none_starts_from_the_beginning(client, name):

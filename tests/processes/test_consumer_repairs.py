@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 
 from replog import Client
-from replog.cli.output import ExitCode
+from replog.common.exit_codes import ExitCode
 from tests.support.cluster import replog
 from tests.support.joined_cluster import JoinedCluster
 from tests.support.old_log import OldLog

@@ -75,6 +75,12 @@ def test_default_read_of_only_a_lagging_node_names_the_way_out(cluster, missed, 
         READS[name](client, missed.topic, missed.id)
 
 
+def test_default_count_leaves_a_lagging_node(cluster, missed):
+    with client_at_secondary(cluster) as client:
+        assert client.count(topic=missed.topic, level="committed").total == 0
+        assert client.count(topic=missed.topic).total == 1
+
+
 def test_own_copy_of_a_lagging_node_stays_visible(cluster, missed):
     url = cluster.url(S1)
     last_id = missed.id - 1

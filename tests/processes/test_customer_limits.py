@@ -212,7 +212,7 @@ LINES = ["x" * (LIMIT + 300), *"abcdefghijklmn"]
 def acme(cluster, monkeypatch):
     """A customer whose budget is refilled only after four refusals, which take at least 0.9 s."""
     monkeypatch.setattr("replog.client.retries.backoff.RATE_LIMIT_PAUSE_S_MAX", 0.3)
-    monkeypatch.setattr("replog.outbox.relay.RATE_LIMIT_PAUSE_S_MAX", 0.3)
+    monkeypatch.setattr("replog.tools.outbox.relay.RATE_LIMIT_PAUSE_S_MAX", 0.3)
     customer, clock = Customer(cluster), cluster.directory / "clock"
     before = customer.metric(counter := 'requests_total{outcome="rate-limited"}')
 
@@ -272,7 +272,7 @@ def test_append_survives_the_loss_of_its_only_known_node_during_the_wait(cluster
 
 @pytest.mark.slow
 def test_relay_does_not_take_the_limit_for_an_outage(acme, tmp_path, monkeypatch):
-    monkeypatch.setattr("replog.outbox.relay.GIVE_UP_AFTER_S", 0.5)
+    monkeypatch.setattr("replog.tools.outbox.relay.GIVE_UP_AFTER_S", 0.5)
     file = tmp_path / "shop.db"
     with closing(sqlite3.connect(file)) as database:
         assert invoke("outbox", f"sqlite:{file}", "--init", env=acme.environment).exit_code == 0

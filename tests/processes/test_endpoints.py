@@ -5,6 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from replog.admin.nodes.node_client import Endpoints
 from replog.credentials.tokens import add_token
 from tests.cli.runner import invoke
 from tests.cli.scripted_node import unreachable_node
@@ -14,7 +15,7 @@ from tests.support.cluster import MASTER, S1, S2, ProcessCluster, clean_environm
 from tests.support.launching import launch
 from tests.support.tools import needs
 from tests.support.variants import BOTH_MODES
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -111,3 +112,14 @@ def test_running_commands_continue_at_another_given_url(stack, tmp_path):
     cluster.kill(S1)
     cluster.request(MASTER, "POST", "/logs", '{"message":"second entry"}').raise_for_status()
     wait_until(lambda: is_delivered("second entry"), "both commands continue")
+
+
+def test_command_outlives_a_local_node_that_stops_before_its_first_append(tmp_path):
+    """`replog append -` connects at once, but its first line may arrive much later."""
+    with ProcessCluster(tmp_path, failover=True) as cluster:
+        cluster.start_all()
+        cluster.wait_voting()
+        with Endpoints(cluster.url(S1)).connect_to_cluster() as node:
+            cluster.stop(S1)
+            cluster.wait_for_master()
+            assert node.client.append("late", w="majority", retry_for=DEADLINE_S).id == 1

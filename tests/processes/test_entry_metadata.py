@@ -168,16 +168,13 @@ def test_topic_limited_token_is_refused_outside_its_topics(audited: AuditedClust
             lambda: client.append("x"),
             lambda: client.append("x", topic="invoice-1"),
             lambda: client.append_many(["x", "y"], topics=["order-1", None]),
-            lambda: list(client.read()),
             lambda: list(client.read(topic="*")),
-            lambda: client.get(stored.id),
             lambda: next(client.follow(1, topic="invoice-1")),
-            lambda: list(client.topics()),
         ):
             with pytest.raises(NotAllowedError):
                 refused()
-        with pytest.raises(NotAllowedError, match="is about the whole log"):
-            list(client.topics("order-"))
+        assert client.get(stored.id) == list(client.read())[-1]
+        assert list(client.topics()) == list(client.topics("order-"))
         assert next(client.follow(1, topic="order-1")).id == stored.id
 
 

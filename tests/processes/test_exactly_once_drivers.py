@@ -19,7 +19,6 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from replog import AsyncClient, CheckpointError, Client
 from replog.client.consumer.checkpoint_table import CREATE_TABLE, update_statement
-from tests.outbox.guide import create_database
 from tests.processes import exactly_once_consumer
 from tests.processes.exactly_once_consumer import connect_mysql, execute, to_sqlalchemy_url
 from tests.support.cluster import ProcessCluster, clean_environment
@@ -27,6 +26,7 @@ from tests.support.mysql import MysqlConnection, MysqlServer
 from tests.support.postgres import PostgresServer
 from tests.support.variants import repeat
 from tests.support.waiting import DEADLINE_S, STARTUP_DEADLINE_S, wait_until, within_deadline
+from tests.tools.outbox.guide import create_database
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ from threading import Event
 import pytest
 
 from replog import Client, OtherLogError
-from replog.webhook.sender import LogOrigins
+from replog.tools.webhook.sender import LogOrigins
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, replog, wait_live
 from tests.support.lost_entries import append, cursor_at_end, read_on
 from tests.support.previous_release import MixedCluster

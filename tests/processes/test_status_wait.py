@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from replog.cli.output import ExitCode
+from replog.common.exit_codes import ExitCode
 from replog.testing import free_ports
 from tests.support.cluster import COMMAND_TIMEOUT_S, clean_environment, replog
 from tests.support.joined_cluster import JoinedCluster, JoinedNode

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from replog.cli.output import ExitCode
+from replog.common.exit_codes import ExitCode
 from replog.storage import mounts
 from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, ProcessCluster

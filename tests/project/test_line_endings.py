@@ -11,7 +11,7 @@ FILES = [
     ".gitattributes",
     "Makefile",
     "requirements/setup.sh",
-    "tests/notary/releases/1.0.0/export/entries.csv",
+    "tests/tools/notary/releases/1.0.0/export/entries.csv",
     "tests/storage/vectors/bad/entry-line-ends-in-crlf.ndjson",
 ]
 

@@ -36,7 +36,7 @@ def test_pure_modules_import_only_pure_modules():
         for module in set(imports_of(path)) - PURE_MAY_IMPORT - _pure_modules()
     }
     uuid_for_its_type_only = ("replog.client.arguments.values", "uuid")
-    constant_table_of_zones = ("replog.storage.search.zones", "zoneinfo")
+    constant_table_of_zones = ("replog.query.zones", "zoneinfo")
     assert impure == {uuid_for_its_type_only, constant_table_of_zones}
     assert [name_of(path) for path in pure if CLOCK.search(path.read_text())] == []
 

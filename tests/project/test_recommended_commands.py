@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from replog.cli.argument_checks import check_arguments
-from replog.cli.command_line import format_options
+from replog.common.command_line import format_options
 from replog.credentials.tokens import describe_mixed_roles, parse_roles
 from tests.cli.runner import COMMAND
 from tests.project.source import ROOT, SOURCE

@@ -10,7 +10,7 @@ import tomllib
 import pytest
 import yaml
 
-from replog.config import load_settings
+from replog.config.loading import load_settings
 from tests.project.source import ROOT
 
 OLD_PYTHON = """#!/bin/sh

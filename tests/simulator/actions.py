@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from replog.core.election import RaftRole
 from replog.core.events import LeaderTransferRequested, TrimRequested
-from replog.core.raft import RaftRole
 from replog.core.types import EntryId
 from tests.simulator import backups, takeovers, uncapped_faults
 from tests.simulator.clock import seconds

@@ -11,9 +11,9 @@ import pytest
 from msgspec import structs
 
 from replog.core.effects import Send, Stored
+from replog.core.election import RaftRole
 from replog.core.events import LeaderTransferRequested, MemberChangeRequested, Ticked
 from replog.core.messages import VoteResponse
-from replog.core.raft import RaftRole
 from replog.core.types import TICK_S, ticks
 from tests.core.harness.raft_node import Node
 from tests.core.harness.raft_scenarios import bootstrap, voters

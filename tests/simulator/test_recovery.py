@@ -12,11 +12,11 @@ import pytest
 from msgspec import structs
 
 from replog.core.effects import Stored
+from replog.core.election import RaftRole
 from replog.core.errors import DamagedLogError
 from replog.core.events import TrimRequested
 from replog.core.leader.progress import LinkState
 from replog.core.leader.single_voter.reasons import describe_divergence
-from replog.core.raft import RaftRole
 from replog.core.state import LinkPhase
 from replog.core.types import Position
 from replog.node.monitoring.status import Role

@@ -4,10 +4,10 @@ from functools import cache
 
 from replog.core.errors import DamagedLogError
 from replog.core.types import GENESIS
+from replog.query.field_conditions import FieldCondition
 from replog.storage.format.entry_metadata import MERKLE_LEAF_FIELDS
 from replog.storage.reading import lookup
 from replog.storage.reading.reader import EntryReader
-from replog.storage.search.field_conditions import FieldCondition
 from replog.storage.search.search import SearchFilter, scan
 from tests.storage.logs import (
     TIME_MS,

@@ -1,4 +1,4 @@
-"""A stand-in for `replog.backup.bucket.Bucket` that records its requests, and can fail them."""
+"""A stand-in for a backup's `Bucket` that records its requests, and can fail them."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from replog.config import is_loopback
+from replog.config.addresses import is_loopback
 
 
 def resolve_only_loopback(monkeypatch: pytest.MonkeyPatch) -> None:

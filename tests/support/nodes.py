@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Literal, Self
 
-from replog.config import Settings
+from replog.config.settings import Settings
 from replog.core.effects import AppendOutcome, AppendPending, Stored
 from replog.core.types import EntryId
 from replog.core.write_concern import WriteConcern

@@ -1,6 +1,6 @@
 """A short way to write the topic filters of test cases."""
 
-from replog.topic_filter import TopicFilter
+from replog.query.topic_filter import TopicFilter
 
 
 def as_filter(patterns):

@@ -14,11 +14,11 @@ from reliability.clusters import HarnessCluster
 from reliability.harness import Violation
 from reliability.recording import Recording, RecordingClient
 from replog.core.types import EntryId, LogId
-from replog.history.records import AppendRecord
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.lines import encode_message
 from replog.storage.log import Log
 from replog.storage.node_state import load_node_state
+from replog.tools.history.records import AppendRecord
 from tests.support.cluster import MASTER, S1, S2, call, wait_live
 from tests.support.scenarios import is_ready, last_id
 from tests.support.waiting import wait_until

@@ -11,8 +11,8 @@ from reliability.harnesses.corruption.sample_log import cluster_directory
 from reliability.harnesses.rejoin.fixture import PADDING, RejoinFixture
 from reliability.workload import Clients
 from replog.core.types import EntryId
-from replog.history.records import AppendRecord
 from replog.node.monitoring.status import Role
+from replog.tools.history.records import AppendRecord
 from tests.support.cluster import MASTER, S1, S2
 from tests.support.scenarios import last_id
 from tests.support.waiting import wait_until

@@ -34,7 +34,7 @@ from reliability.recording import Recording, RecordingClient
 from reliability.strace import Strace
 from reliability.strace_parser import Trace
 from reliability.workload import Clients
-from replog.history.parser import read_history
+from replog.tools.history.parser import read_history
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.patched import patch
 from tests.support.waiting import wait_until

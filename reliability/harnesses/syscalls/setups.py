@@ -23,8 +23,8 @@ from reliability.harnesses.syscalls.programs import (
 )
 from reliability.recording import Recording, RecordingClient
 from replog.core.types import NodeId
-from replog.history.records import AppendRecord
 from replog.node.monitoring.status import Role
+from replog.tools.history.records import AppendRecord
 from tests.support.cluster import MASTER, S1, S2, Node
 from tests.support.waiting import DEADLINE_S
 

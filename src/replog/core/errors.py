@@ -20,6 +20,10 @@ class ConfigurationError(ReplogError):
     """The settings contradict each other or the data directory; change them."""
 
 
+class UsageError(ConfigurationError):
+    """A flag is missing or has an invalid value."""
+
+
 class ClonedNodeError(ConfigurationError):
     """The data directory is a copy of a running node's. Do not retry the start automatically."""
 

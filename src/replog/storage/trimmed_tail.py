@@ -2,6 +2,8 @@
 
 A node serves empty batches only once an entry follows them. If their segment is deleted first, a
 backup that has every entry would lack the batches that link its hash chain to the remaining log.
+
+The file also has the time of the last entry that was trimmed. A later period has lost no entry.
 """
 
 from __future__ import annotations
@@ -13,10 +15,11 @@ from hashlib import sha256
 from typing import Final
 
 import msgspec
+from msgspec.structs import asdict
 
 from replog.storage.files import DerivedFiles, File
 from replog.storage.format.batches import follow_chain
-from replog.storage.format.lines import MalformedLineError
+from replog.storage.format.lines import MalformedLineError, parse_time
 from replog.storage.format.listing import ListedTail
 from replog.storage.format.trailers import NEWLINE_AND_TRAILER_PREFIX, parse_trailer
 from replog.storage.segment_set import SegmentSet
@@ -30,10 +33,21 @@ _NEWLINE_AND_ENTRY_PREFIX: Final = b'\n{"id":'
 
 @dataclass(frozen=True, slots=True)
 class TrimmedTail:
-    """The bytes of a sealed segment after its last batch with entries. There may be none."""
+    """The bytes of a sealed segment after its last batch with entries. There may be none.
+
+    Attributes:
+        last_entry_time_ms: when that batch was stored, or None if the file does not say.
+    """
 
     listed: ListedTail
     data: bytes
+    last_entry_time_ms: int | None
+
+
+class _StoredTime(msgspec.Struct, frozen=True):
+    """This field is stored in one JSON object with those of `ListedTail`."""
+
+    last_entry_time_ms: int | None = None
 
 
 def read_tail(segment_set: SegmentSet, segment: Segment) -> TrimmedTail | None:
@@ -46,13 +60,15 @@ def read_tail(segment_set: SegmentSet, segment: Segment) -> TrimmedTail | None:
     try:
         with closing(segment_set.open(segment)) as file:
             trailer_line, newline, data = _read_from_last_entry_trailer(file, size).partition(b"\n")
-        prev = bytes.fromhex(parse_trailer(trailer_line + newline).hash.decode())
-    except (OSError, MalformedLineError):
+        trailer = parse_trailer(trailer_line + newline)
+        prev = bytes.fromhex(trailer.hash.decode())
+        time_ms = parse_time(trailer.time)
+    except (OSError, ValueError, MalformedLineError):
         return None
     if follow_chain(prev, data) != head.hash:
         return None
     listed = ListedTail(segment.first_id, head.last_id, size, head.hash.hex(), size - len(data))
-    return TrimmedTail(listed, data)
+    return TrimmedTail(listed, data, time_ms)
 
 
 def _read_from_last_entry_trailer(file: File, size: int) -> bytes:
@@ -75,7 +91,8 @@ def store_tail(files: DerivedFiles, tail: TrimmedTail) -> None:
 
     Raises: SyncFailedError.
     """
-    content = b"%b\n%b" % (msgspec.json.encode(tail.listed), tail.data)
+    fields = asdict(tail.listed) | asdict(_StoredTime(tail.last_entry_time_ms))
+    content = b"%b\n%b" % (msgspec.json.encode(fields), tail.data)
     files.write_durably(TAIL_FILE_NAME, b"%b\n%b" % (_checksum(content), content))
 
 
@@ -84,8 +101,10 @@ def load_tail(files: DerivedFiles) -> TrimmedTail | None:
     checksum, _, content = files.read(TAIL_FILE_NAME).partition(b"\n")
     if checksum != _checksum(content):
         return None
-    listed, _, data = content.partition(b"\n")
-    return TrimmedTail(msgspec.json.decode(listed, type=ListedTail), data)
+    fields, _, data = content.partition(b"\n")
+    listed = msgspec.json.decode(fields, type=ListedTail)
+    time_ms = msgspec.json.decode(fields, type=_StoredTime).last_entry_time_ms
+    return TrimmedTail(listed, data, time_ms)
 
 
 def _checksum(content: bytes) -> bytes:

@@ -9,8 +9,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from replog.backup.bucket_backup import BucketView
-from replog.backup.offsets import ConsumerOffset, load_offsets
 from replog.cli.backups import backup_job
 from replog.cli.backups.backup_job import (
     BackupJob,
@@ -18,10 +16,12 @@ from replog.cli.backups.backup_job import (
     ContinuousBackup,
     UnconfirmedError,
 )
-from replog.cli.command_line import shell_command
-from replog.cli.output import CommandError, ExitCode
+from replog.common.command_line import shell_command
+from replog.common.exit_codes import CommandError, ExitCode
 from replog.core.errors import BucketError
 from replog.core.membership import Members
+from replog.tools.backup.bucket_backup import BucketView
+from replog.tools.backup.offsets import ConsumerOffset, load_offsets
 from tests.storage.logs import LOG_ID, SEGMENTS, append, files_of, listing_of, new_log
 from tests.support.memory_bucket import URL, MemoryBucket
 
@@ -87,7 +87,7 @@ def source():
 @pytest.fixture
 def bucket(monkeypatch):
     bucket = MemoryBucket()
-    monkeypatch.setattr("replog.backup.bucket.Bucket", lambda _: bucket)
+    monkeypatch.setattr("replog.tools.backup.bucket.Bucket", lambda _: bucket)
     return bucket
 
 
@@ -200,7 +200,7 @@ def test_retention_is_held_back_before_a_lost_last_segment_is_copied(job, source
 
 
 def test_follower_lists_the_bucket_again_after_a_failed_upload(follower, bucket, monkeypatch):
-    monkeypatch.setattr("replog.backup.bucket_backup.RECHECKED_SEGMENTS_MAX", 0)
+    monkeypatch.setattr("replog.tools.backup.bucket_backup.RECHECKED_SEGMENTS_MAX", 0)
     bucket.refuse_request(1, verb="put")
     assert "SlowDown" in follower.run_round()
     assert follower.run_round() is None

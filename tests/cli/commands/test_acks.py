@@ -13,6 +13,14 @@ A = {
 B = {"url": "http://b", "node_id": None, "since": None, "last_id": None, "head": None}
 
 
+HEALTH = b'{"role":"master","status":"ok"}'
+
+
+@pytest.fixture(autouse=True)
+def _healthy(node):
+    node.default_health = HEALTH
+
+
 def acks_response(*nodes, is_met):
     return ScriptedResponse(
         json.dumps({"id": 7, "required": 3, "met": is_met, "acks": list(nodes)}).encode()
@@ -35,9 +43,10 @@ def test_acks_exits_4_and_shows_how_to_wait_when_nodes_lack_the_entry(node):
     node.responses = [acks_response(A, is_met=False)]
     rows = [{"url": "http://b", "health": "UNHEALTHY", "link": "down", "last_id": 5, "lag": 2}]
     node.health = [
+        ScriptedResponse(HEALTH),
         ScriptedResponse(
             json.dumps({"role": "master", "status": "ok", "secondaries": rows}).encode()
-        )
+        ),
     ]
     result = node.run("acks", "7", "-o", "raw")
     assert result.exit_code == 4
@@ -61,10 +70,10 @@ def test_acks_waits_until_the_write_concern_is_met(node):
 
 def test_acks_stops_waiting_at_the_wait_limit(node):
     node.responses = [acks_response(A, is_met=False)]
-    node.health = [ScriptedResponse(b"{}")]
+    node.health = [ScriptedResponse(HEALTH), ScriptedResponse(b"{}")]
     result = node.run("acks", "7", "-w", "2", "--wait", "0")
     assert (result.exit_code, result.stderr) == (4, "… entry 7 is on 1 of 3 nodes required\n")
-    assert node.requests[0] == ("GET /logs/7/acks?w=2&wait=0.0", b"")
+    assert node.requests[1] == ("GET /logs/7/acks?w=2&wait=0.0", b"")
 
 
 def test_acks_json_prints_the_response_of_the_node(node):

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from replog.admin.nodes import node_client
 from replog.cli.commands import append as append_command
-from replog.cli.nodes import node_client
 from tests.cli.runner import invoke
-from tests.cli.scripted_node import ScriptedResponse, unreachable_node
+from tests.cli.scripted_node import ScriptedResponse, scripted_node, unreachable_node
 
 PENDING = b'{"status":"pending","log":{"id":7,"message":"m"},"required":3,"acks":["http://a"]}'
 HEALTH = json.dumps(
@@ -172,6 +172,32 @@ def test_append_fails_over_to_another_node_in_a_failover_cluster(node, monkeypat
     assert (result.exit_code, result.stdout) == (0, "8\n"), result.stderr
     assert result.stderr == f"{down.url} is unreachable: continuing with {node.url}\n"
     assert len(node.requests) == 1
+
+
+def test_append_passes_a_local_node_that_hangs(node, monkeypatch):
+    monkeypatch.setattr(node_client, "local_secondary_urls", lambda _: [node.url])
+    with scripted_node() as hung:
+        hung.health = [ScriptedResponse(HEALTH, waits=True)] * 2
+        voting = {"voters": 3, "reachable": 2, "required": 2}
+        health = {"role": "secondary", "status": "ok", "members": [hung.url], "voting": voting}
+        node.default_health = json.dumps(health).encode()
+        node.script_appended(8)
+        result = hung.run("append", "x")
+        hung.release()
+    assert (result.exit_code, result.stdout) == (0, "8\n"), result.stderr
+    assert hung.requests == [("GET /health", b"")]
+
+
+@pytest.mark.parametrize(("other_urls", "checks"), [("", 1), (",{unused}", 2)])
+def test_append_asks_a_local_node_for_its_health_no_more_than_needed(node, other_urls, checks):
+    """With several URLs, one request chooses the node."""
+    unused = unreachable_node()
+    health = json.dumps({"role": "master", "status": "ok", "log_id": "1f3a9c2b"}).encode()
+    node.health = [ScriptedResponse(health)] * 3
+    node.script_appended(8)
+    result = invoke("append", "x", "--url", node.url + other_urls.format(unused=unused.url))
+    assert result.exit_code == 0, result.stderr
+    assert [request for request, _ in node.requests] == ["GET /health"] * checks + ["POST /logs"]
 
 
 @pytest.mark.parametrize(

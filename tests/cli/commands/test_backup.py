@@ -6,7 +6,7 @@ import os
 import pytest
 
 from replog import Client
-from replog.cli.nodes.node_client import NodeClient
+from replog.admin.nodes.node_client import NodeClient
 from replog.storage.format.lines import format_time
 from replog.storage.node_state import MARKS_FILE_BYTES
 from replog.storage.reading.consumers import replay_consumer_changes

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 from replog.cli.commands import bench
-from tests.cli.scripted_node import ScriptedResponse
 
 
 def test_elapsed_time_covers_requests_that_finish_before_the_main_thread_wakes_up(monkeypatch):
@@ -43,7 +42,7 @@ def test_bench_prints_the_throughput_and_the_percentiles_of_its_appends(node, mo
 
     monkeypatch.setattr("replog.client.Client.append", append)
     monkeypatch.setattr(bench, "time", SimpleNamespace(perf_counter=lambda: sum(durations_s)))
-    node.responses = [ScriptedResponse(b'{"role":"master","status":"ok"}')]
+    node.default_health = b'{"role":"master","status":"ok"}'
 
     result = node.run("bench", "append", "-n", "100", "--size", "512KiB", "-w", "2")
 

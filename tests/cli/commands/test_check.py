@@ -7,7 +7,7 @@ import pytest
 
 from replog.cli.commands.verify import FINDINGS_PER_KIND_MAX
 from tests.cli.runner import invoke
-from tests.history.builder import HistoryBuilder
+from tests.tools.history.builder import HistoryBuilder
 
 
 def check(*arguments, given=b""):

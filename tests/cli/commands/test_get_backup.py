@@ -13,14 +13,14 @@ from random import Random
 
 import pytest
 
-from replog.backup.offsets import REQUIRES_OFFSETS_LINE, OffsetSnapshot, encode_offsets
-from replog.backup.view import DirectoryView
 from replog.core.types import GENESIS
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.batches import encode_batch
 from replog.storage.format.lines import encode_message, format_time, header_line
 from replog.storage.format.trailers import TrailerFields
 from replog.storage.node_state import DurableMark, MarksFile, encode_marks
+from replog.tools.backup.offsets import REQUIRES_OFFSETS_LINE, OffsetSnapshot, encode_offsets
+from replog.tools.backup.view import DirectoryView
 from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster
 from tests.support.memory_bucket import URL, MemoryBucket
@@ -99,7 +99,7 @@ OTHER_LOG = make_history(log_id="cd" * 16)
 def bucket(monkeypatch):
     bucket = MemoryBucket()
     bucket.objects |= SPREAD.objects
-    monkeypatch.setattr("replog.backup.bucket.Bucket", lambda url: bucket)
+    monkeypatch.setattr("replog.tools.backup.bucket.Bucket", lambda url: bucket)
     yield bucket
     assert {verb for verb, _ in bucket.requests} <= {"get", "list"}
 
@@ -153,8 +153,8 @@ def random_filters_and_format(rng):
 
 @pytest.mark.parametrize("count", slow_except([30, 200], 30))
 def test_random_selections_print_the_same_as_a_node(bucket, tmp_path, monkeypatch, count):
-    monkeypatch.setattr("replog.backup.search.SCAN_BYTES", 1000)
-    monkeypatch.setattr("replog.backup.search.KEPT_BYTES_MAX", 1000)
+    monkeypatch.setattr("replog.tools.backup.search.SCAN_BYTES", 1000)
+    monkeypatch.setattr("replog.tools.backup.search.KEPT_BYTES_MAX", 1000)
     bucket.objects |= HISTORY.objects
     rng, directory = Random(count), HISTORY.write(tmp_path / "backup")
     selections = [
@@ -242,6 +242,16 @@ def test_last_entries_stop_at_damage_and_the_suggested_commands_print_the_rest(b
     assert outcome(get("--last", 10)) == (0, ids(51, 60))
     assert outcome(result := get("--last", 15)) == (7, ids(51, 60))
     assert [*map(outcome, run_suggestions(result))] == [(7, [39, 40]), (0, ids(34, 38))]
+
+
+def test_suggested_commands_for_the_last_entries_keep_the_start(bucket):
+    del bucket.objects[key_of(41)]
+    for start in (("--from", 37), ("--since", SPREAD.times[37])):
+        assert outcome(result := get(*start, "--last", 19)) == (7, ids(51, 60))
+        assert [*map(outcome, run_suggestions(result))] == [(7, [39, 40]), (0, [37, 38])]
+    for start in (("--from", 45), ("--since", SPREAD.times[45])):
+        assert outcome(result := get(*start, "--last", 19)) == (7, ids(51, 60))
+        assert "no further intact entries" in result.stderr
 
 
 def test_incomplete_json_array_is_not_closed(bucket):
@@ -341,7 +351,7 @@ def test_period_costs_its_own_segments_and_few_small_reads(bucket, monkeypatch):
 
 @pytest.mark.parametrize("options", [["--contains", "absent"], ["--last", 999, "--limit", 1]])
 def test_memory_holds_only_a_few_segments(tmp_path, monkeypatch, options):
-    monkeypatch.setattr("replog.backup.search.KEPT_BYTES_MAX", 100_000)
+    monkeypatch.setattr("replog.tools.backup.search.KEPT_BYTES_MAX", 100_000)
     make_history(60, padding=10_000).write(tmp_path)  # It has 6 MB.
     get(1, backup=tmp_path)  # The imports must not count.
     tracemalloc.start()
@@ -354,7 +364,9 @@ def test_memory_holds_only_a_few_segments(tmp_path, monkeypatch, options):
 
 def test_progress_counts_the_bytes_of_the_selection(tmp_path, monkeypatch):
     shown = []
-    monkeypatch.setattr("replog.cli.output.ProgressLine.show", lambda _, text: shown.append(text()))
+    monkeypatch.setattr(
+        "replog.common.printing.ProgressLine.show", lambda _, text: shown.append(text())
+    )
     get("--from", 11, "--by", "nobody", backup=make_history(3, padding=100_000).write(tmp_path))
     assert shown == ["searched 0 of 2 MB", "searched 1 of 2 MB"]
 

@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from replog import Client
-from replog.backup.offsets import encode_offsets
+from replog.admin.nodes.node_client import Endpoints
 from replog.cli.backups.backup_job import BackupJob, ContinuousBackup
-from replog.cli.backups.directory_check import verify_directory
-from replog.cli.nodes.node_client import Endpoints
+from replog.tools.backup.offsets import encode_offsets
+from replog.tools.backup.source_check import verify_directory
 from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, ProcessCluster
 from tests.support.memory_bucket import URL, MemoryBucket
@@ -36,7 +36,7 @@ def url(tmp_path_factory, history):
 @pytest.fixture
 def bucket(monkeypatch, url, history):
     bucket = MemoryBucket()
-    monkeypatch.setattr("replog.backup.bucket.Bucket", lambda url: bucket)
+    monkeypatch.setattr("replog.tools.backup.bucket.Bucket", lambda url: bucket)
     for path in sorted(history.glob("segments/*"))[:-1]:
         bucket.objects[f"segments/{path.name}"] = path.read_bytes()
     assert invoke("backup", URL, "--url", url).exit_code == 0

@@ -14,9 +14,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from replog.backup.backup import Backup, DirectoryStore
-from replog.backup.offsets import OffsetSnapshot, encode_offsets, load_offsets
-from replog.cli.backups import directory_check
 from replog.core.errors import BucketError, StorageError
 from replog.core.types import EntryId, Epoch, LogId
 from replog.node.disk.directory import load_state, lock_directory, open_directory
@@ -27,6 +24,9 @@ from replog.storage.format.lines import format_time
 from replog.storage.format.trailers import TrailerFields
 from replog.storage.log import Log
 from replog.storage.reading.origins import read_origins
+from replog.tools.backup import source_check
+from replog.tools.backup.backup import Backup, DirectoryStore
+from replog.tools.backup.offsets import OffsetSnapshot, encode_offsets, load_offsets
 from tests.cli.runner import invoke
 from tests.storage.logs import extend_backup, list_of_nodes
 
@@ -187,7 +187,7 @@ def test_restore_whose_bucket_fails_during_the_verification_stays_unfinished(
         raise BucketError("the connection was lost")
 
     with monkeypatch.context() as patch:
-        patch.setattr(directory_check, "verify_directory", lose_the_bucket)
+        patch.setattr(source_check, "verify_directory", lose_the_bucket)
         assert run("restore", "--from", backup, tmp_path / "data").exit_code == 1
     assert_is_unfinished(tmp_path / "data", tmp_path)
 
@@ -210,7 +210,7 @@ def assert_is_unfinished(directory, tmp_path):
 
 @pytest.mark.parametrize(
     "step",
-    [(directory_check, "verify_directory"), (Log, "append_batches"), (Log, "store_durable_mark")],
+    [(source_check, "verify_directory"), (Log, "append_batches"), (Log, "store_durable_mark")],
     ids=lambda step: step[1],
 )
 def test_killed_restore_is_never_taken_for_a_log_and_can_be_repeated(

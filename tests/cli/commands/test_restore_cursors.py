@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.kept_cursors import KeptCursors
-from replog.cli.backups.directory_check import verify_directory
 from replog.storage.files import PosixFilesystem
 from replog.storage.node_state import MarksFile
+from replog.tools.backup.kept_cursors import KeptCursors
+from replog.tools.backup.source_check import verify_directory
 from tests.cli.runner import invoke
 from tests.cli.stored_node import back_up, create_node
 from tests.storage.logs import LOG_ID

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from replog.cli.nodes.node_reports import HealthDetails
+from replog.admin.nodes.health_report import HealthReport
 from replog.cli.nodes.retention_summary import describe_retention
 from tests.cli.log_server import FakeLog, log_server
 from tests.cli.runner import invoke
@@ -29,15 +29,17 @@ NO_LIMITS = dict.fromkeys(("keep_age", "keep_bytes", "keep_entries", "keep_for")
     ],
 )
 def test_line_names_every_limit(settings, text):
-    details = HealthDetails(settings=NO_LIMITS | settings)
-    assert describe_retention(details, is_master=True) == f"retention: {text}"
+    health = HealthReport(role="master", status="ok", settings=NO_LIMITS | settings)
+    assert describe_retention(health) == f"retention: {text}"
 
 
 @pytest.mark.parametrize(("code", "is_paused"), [("other", True), ("segment-not-full", False)])
 def test_line_says_if_retention_is_paused(code, is_paused):
     settings = NO_LIMITS | {"keep_entries": "1"}
-    details = HealthDetails(settings=settings, trim_paused="why", trim_paused_code=code)
-    assert ("paused" in describe_retention(details, is_master=True)) is is_paused
+    health = HealthReport(
+        role="master", status="ok", settings=settings, trim_paused="why", trim_paused_code=code
+    )
+    assert ("paused" in describe_retention(health)) is is_paused
 
 
 @pytest.fixture

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from replog.cli.output import ExitCode
-from replog.cli.provisioning.node_files import resolve_address
-from replog.cli.run.node_credentials import NodeCredentials
-from replog.config import load_settings
+from replog.admin.provisioning.node_files import resolve_address
+from replog.common.exit_codes import ExitCode
+from replog.config.loading import load_settings
 from replog.core.errors import ConfigurationError
 from replog.credentials.files import temporary_name
+from replog.server.node_credentials import NodeCredentials
 from tests.cli.runner import invoke
 
 NAMES = ["127.0.0.1:8001", "127.0.0.1:8002", "localhost"]

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from replog.cli.nodes import readiness, wait_reporter
-from replog.cli.output import ExitCode
+from replog.common.exit_codes import ExitCode
 from tests.cli.runner import invoke
 from tests.cli.scripted_node import ScriptedResponse, unreachable_node
 

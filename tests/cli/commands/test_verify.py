@@ -7,8 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.verification import find_difference
-from replog.cli.backups.directory_check import verify_directory
 from replog.core.errors import StorageError
 from replog.core.membership import Members
 from replog.core.types import EntryId, Epoch, LogId, NodeId
@@ -16,6 +14,8 @@ from replog.storage.files import PosixFilesystem
 from replog.storage.format.trailers import TrailerFields
 from replog.storage.log import Log
 from replog.storage.node_state import StoredNodeState, store_node_state
+from replog.tools.backup.source_check import verify_directory
+from replog.tools.backup.verification import find_difference
 from tests.cli.runner import invoke
 from tests.support.sampling import sample
 

@@ -7,8 +7,9 @@ import json
 import pytest
 
 from tests.cli.scripted_node import ScriptedResponse
+from tests.support.formulas import GUARDED_CELLS, HARMLESS_TEXTS
 
-HEADER = '\ufeff"Id","Time (UTC)","Author","Topic","Message"\r\n'
+HEADER = '\ufeff"Id","Stored (UTC)","Author","Topic","Message"\r\n'
 
 
 def get_csv(node, messages, *options):
@@ -53,13 +54,28 @@ def test_column_has_the_values_under_its_path_or_a_note(node, path, cell):
     assert (first_row(result)[path], "is empty" in result.stderr) == (cell, not cell)
 
 
-@pytest.mark.parametrize(
-    ("text", "cell"),
-    [("=1+1", "'=1+1"), (" @a", "' @a"), ("a;=1", "a;'=1"), ("-1.5", "-1.5"), ("\x1b", "\\u001b")],
-)
+@pytest.mark.parametrize(("text", "cell"), [*GUARDED_CELLS.items(), ("\x1b", "\\u001b")])
 def test_no_cell_can_start_a_formula(node, text, cell):
     assert first_row(get_csv(node, [text]))["Message"] == cell
     assert first_row(get_csv(node, [json.dumps({"a": text})], "--column", "a"))["a"] == cell
+
+
+@pytest.mark.parametrize("text", HARMLESS_TEXTS)
+def test_message_without_a_formula_is_unchanged(node, text):
+    assert first_row(get_csv(node, [text]))["Message"] == text
+
+
+@pytest.mark.parametrize("indent", [None, 0, 2, "\t"])
+def test_json_stays_valid_if_it_has_formulas(node, indent):
+    event = {text: [text, -1] for text in GUARDED_CELLS}
+    cell = first_row(get_csv(node, [json.dumps(event, indent=indent)]))["Message"]
+    assert [number for _, number in json.loads(cell).values()] == [-1] * len(event)
+
+
+def test_json_loses_only_its_needless_escapes(node):
+    message = r'{"a": "M\u00fcller\/\\u00fc\"\n", "b": "\ud83d"}'
+    expected = r'{"a": "Müller/\\u00fc\"\n", "b": "\ud83d"}'
+    assert first_row(get_csv(node, [message]))["Message"] == expected
 
 
 def test_long_cell_is_truncated_with_a_note(node):

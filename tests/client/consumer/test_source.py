@@ -6,7 +6,7 @@ from replog.client.consumer.source import ConsumerSource, resolve_start
 from replog.client.errors import OtherLogError
 from replog.client.reading.restored_logs import resolve_offset
 from replog.client.wire import ConsistencyRequirement, NodeResponse
-from replog.topic_filter import MATCH_ALL_FILTER
+from replog.query.topic_filter import MATCH_ALL_FILTER
 from tests.client.stepper import A, Stepper, finish, step
 
 LOG = "1f3a9c2b"

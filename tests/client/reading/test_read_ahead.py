@@ -15,7 +15,7 @@ from replog.client import (
 from replog.client.consumer import source
 from replog.client.network.connections import Connections
 from replog.client.reading import pagination, read_ahead
-from replog.topic_filter import MATCH_ALL_FILTER
+from replog.query.topic_filter import MATCH_ALL_FILTER
 from tests.client.fake_cluster import (
     URLS,
     Stream,

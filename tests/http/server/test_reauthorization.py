@@ -98,6 +98,26 @@ async def test_waiting_read_is_aborted_when_its_token_loses_the_topic(tmp_path):
     assert connection.transport.abort.called
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "is_aborted"),
+    [
+        ("read", "read:a/", True),
+        ("read:a/,read:b/", "read:a/", True),
+        ("read:a/", "read:a/,read:b/", True),
+        ("read:a/,read:b/", "read:b/,read:a/,append", False),
+        ("read", "admin,read:a/", False),
+    ],
+)
+async def test_read_without_a_topic_is_aborted_when_the_prefixes_of_its_token_change(
+    tmp_path, before, after, is_aborted
+):
+    connection = OpenConnection(tmp_path, before)
+    connection.send(connection.request("GET", "/logs?from=1&wait=30"))
+    await asyncio.sleep(0)
+    connection.change_roles(after)
+    assert connection.transport.abort.called is is_aborted
+
+
 async def test_replication_link_is_aborted_when_its_token_loses_the_node_role(tmp_path):
     connection = OpenConnection(tmp_path, "node")
     link = Mock()

@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections import defaultdict
 
 from replog.core.effects import Effect, Send, StoreEpoch
+from replog.core.election import RaftRole
+from replog.core.election_timer import FAST_ELECTION_TIMEOUT_S, VOTE_BACKOFF_MAX, VOTE_TIMEOUT_S
 from replog.core.events import (
     AppendRequested,
     ConsumerRequested,
@@ -30,13 +32,7 @@ from replog.core.messages import (
     VoteResponse,
     Welcome,
 )
-from replog.core.raft import (
-    FAST_ELECTION_TIMEOUT_S,
-    PROCESS_PAUSE_THRESHOLD,
-    VOTE_BACKOFF_MAX,
-    VOTE_TIMEOUT_S,
-    RaftRole,
-)
+from replog.core.raft import PROCESS_PAUSE_THRESHOLD
 from replog.core.types import TAKE_OVER_EPOCH_STEP, NodeId, ticks
 from tests.simulator.rules.process import ObservedProcess
 

@@ -6,7 +6,6 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from replog.backup.rewriter import BackupRewriter, RestorePoint
 from replog.core.consumers import ConsumerState, FailedEntryAction
 from replog.core.types import EntryId, LogId
 from replog.storage.files import DataFiles
@@ -14,6 +13,7 @@ from replog.storage.format.lines import encode_message
 from replog.storage.format.trailers import TrailerFields
 from replog.storage.log import Log
 from replog.storage.reading.consumers import StoredConsumers, replay_consumer_changes
+from replog.tools.backup.rewriter import BackupRewriter, RestorePoint
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import (
     DIRECTORY,

@@ -7,13 +7,13 @@ from random import Random
 import pytest
 
 from replog.core.errors import DamagedLogError
+from replog.query.field_conditions import FieldCondition
+from replog.query.topic_filter import MATCH_ALL_FILTER, TopicFilter
 from replog.storage.format.entry_metadata import MetadataFields
 from replog.storage.format.lines import entry_prefix
 from replog.storage.search import search
-from replog.storage.search.field_conditions import FieldCondition
 from replog.storage.search.field_table import search_terms
 from replog.storage.search.search import SearchFilter, check_candidates, scan
-from replog.topic_filter import MATCH_ALL_FILTER, TopicFilter
 from tests.storage.logs import SEGMENTS, append, build_field_index, files_of, new_log
 from tests.support.variants import slow_except
 

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from replog.storage.search import substring
-from replog.storage.search.condition_parser import parse_conditions
+from replog.query.condition_parser import parse_conditions
+from replog.query.numbers import plain_form
+from replog.storage.reading import substring
 from replog.storage.search.field_table import indexed_text, search_terms, token_hashes
 from replog.storage.search.number_search import number_patterns
-from replog.storage.search.numbers import plain_form
 
 
 def random_number(random):
@@ -53,6 +53,15 @@ def test_scan_and_index_find_a_number_in_any_spelling(monkeypatch, has_strstr):
             assert is_selected(message, plain_form(f"{number:f}")), (number, message)
             hashes = set().union(*token_hashes([indexed_text(message, None)]))
             assert not hashes.isdisjoint(term), (number, message)
+
+
+@pytest.mark.parametrize(
+    "text", ["0E+2", "0e-2", "5e+4", "-2.50E+4", "4.8213e+4", "482917.3645E+4"]
+)
+def test_number_is_found_with_any_one_character_escaped(text):
+    for position, character in enumerate(text):
+        spelling = f"{text[:position]}\\u{ord(character):04X}{text[position + 1 :]}"
+        assert is_selected(f'{{"n":"{spelling}"}}', plain_form(text)), spelling
 
 
 def test_number_is_found_after_any_count_of_longer_numbers():

@@ -7,7 +7,7 @@ import signal
 import time
 from types import FrameType
 
-from replog.cli.run.process import exit_process
+from replog.common.process import exit_process
 from replog.storage.log import Log
 
 _log = logging.getLogger("replog.node")

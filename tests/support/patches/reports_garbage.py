@@ -6,7 +6,7 @@ import gc
 import os
 import signal
 
-from replog.cli.run import memory
+from replog.server import memory
 
 
 def _report(*_: object) -> None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import replog
-from replog.cli.nodes.node_client import NodeClient
-from replog.cli.output import CommandError, ExitCode, OutcomeUnknownError, print_pending_note
+from replog.admin.nodes.node_client import NodeClient
+from replog.common.exit_codes import CommandError, ExitCode, OutcomeUnknownError
+from replog.common.printing import print_pending_note
 
 
 def append_error(node: NodeClient, error: replog.ClientError, *, outcome_text: str) -> CommandError:

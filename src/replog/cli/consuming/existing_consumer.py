@@ -8,10 +8,11 @@ from time import sleep
 from typing import Final
 
 import replog
-from replog.cli.consuming.consumer_table import fetch_consumers
-from replog.cli.nodes.node_client import NodeClient
-from replog.cli.output import ExitCode, fail, print_note
-from replog.cli.run.supervised import EXISTING_CONSUMER_VARIABLE, ServiceStatus, report_status
+from replog.admin.consumers.consumer_state import fetch_consumers
+from replog.admin.nodes.node_client import NodeClient
+from replog.common.exit_codes import ExitCode, fail
+from replog.common.printing import print_note
+from replog.common.service_status import EXISTING_CONSUMER_VARIABLE, ServiceStatus, report_status
 
 POLL_INTERVAL_S: Final = 1.0
 
@@ -44,5 +45,5 @@ def fetch_stored_consumer(
 
 
 def _find_consumer(node: NodeClient, name: str) -> replog.Consumer | None:
-    consumers = node.with_failover(lambda: fetch_consumers(node))
+    consumers = fetch_consumers(node)
     return next((consumer for consumer in consumers if consumer.name == name), None)

@@ -1,6 +1,5 @@
-"""The parts of `replog import` that talk to the cluster and to the user.
+"""What `replog import` prints. `replog.tools.importer` does the work.
 
-job          stages the files, runs the relay, and says where a failed import stands
-log_history  which entries the log has kept through its recoveries
-reporting    the progress line, the output of `--dry-run`, and the suggested search
+reporting  the progress line, the results, and the suggested search
+errors     the message and the exit code after a failure or a stop signal
 """

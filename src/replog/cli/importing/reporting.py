@@ -1,24 +1,21 @@
-"""What `replog import` prints: its progress, the result of a dry run, and a search to try."""
+"""What `replog import` prints: its progress and its results."""
 
 from __future__ import annotations
 
 import re
 import time
-from collections import Counter
-from collections.abc import Iterable
 from typing import Final
 
-from replog.cli.nodes.node_client import Endpoints
-from replog.cli.output import ProgressLine, format_count, format_duration, print_note
-from replog.importer.entries import EntryReader, NewEntry
-from replog.importer.fields import decode_fields
-from replog.text import printable
+from replog.admin.nodes.node_client import Endpoints
+from replog.common.printing import ProgressLine, format_count, format_duration, print_note
+from replog.common.text import printable
+from replog.tools.importer.entries import NewEntry
+from replog.tools.importer.fields import decode_fields
+from replog.tools.importer.job import AbandonedImport, ImportResult
+from replog.tools.importer.preview import ImportPreview
 
-_SHOWN_ENTRIES: Final = 3
 _SHOWN_CHARS_MAX: Final = 1000
 _SHOWN_TOPICS: Final = 20
-_COUNTED_TOPICS_MAX: Final = 100_000
-"""This bounds the memory if each record has a topic of its own."""
 
 
 class ImportProgress:
@@ -50,45 +47,52 @@ class ImportProgress:
         self._line.end()
 
 
-class ImportPreview:
-    """Collects what `--dry-run` prints."""
+def print_result(result: ImportResult, endpoints: Endpoints) -> None:
+    advice = f" Try: {_suggest_search(result.example, endpoints)}" if result.example else ""
+    print(f"Imported {_describe_counts(result)}.{advice}")
 
-    def __init__(self) -> None:
-        self._files: list[str] = []
-        self._topics: Counter[str | None] = Counter()
-        self._first_entries: list[NewEntry] = []
-        self._count = 0
 
-    def add(self, reader: EntryReader, entries: Iterable[NewEntry]) -> None:
-        count = 0
-        for entry in entries:
-            count += 1
-            if len(self._topics) < _COUNTED_TOPICS_MAX or entry.topic in self._topics:
-                self._topics[entry.topic] += 1
-            if len(self._first_entries) < _SHOWN_ENTRIES:
-                self._first_entries.append(entry)
-        self._count += count
-        records = format_count(count, "record")
-        self._files.append(f"{reader.source.name}: {reader.description}, {records}")
-
-    def print(self) -> None:
-        if not self._count:
-            return
-        print(*self._files, "Topics:", sep="\n")
-        shown = dict(self._topics.most_common(_SHOWN_TOPICS))
-        for topic, count in shown.items():
-            print(f"  {topic or '(no topic)'}: {format_count(count, 'entry')}")
-        if others := self._count - sum(shown.values()):
-            bound = "at least " if len(self._topics) == _COUNTED_TOPICS_MAX else ""
-            topics = format_count(len(self._topics) - len(shown), "other topic")
-            print(f"  {bound}{topics}: {format_count(others, 'entry')}")
+def print_preview(preview: ImportPreview, result: ImportResult) -> None:
+    if preview.first_entries:
+        for file in preview.files:
+            print(f"{file.name}: {file.description}, {format_count(file.records, 'record')}")
+        _print_topics(preview)
         print("First entries:")
-        for entry in self._first_entries:
+        for entry in preview.first_entries:
             text = printable(entry.message.decode())
             print(f"  {text[:_SHOWN_CHARS_MAX]}{'…' if len(text) > _SHOWN_CHARS_MAX else ''}")
+    print(f"Without --dry-run, this command would import {_describe_counts(result)}.")
 
 
-def suggest_search(entry: NewEntry, endpoints: Endpoints) -> str:
+def print_abandoned(abandoned: AbandonedImport) -> None:
+    first, *other_files = abandoned.files
+    others = f" and {format_count(len(other_files), 'other file')}" if other_files else ""
+    in_doubt = abandoned.in_doubt
+    doubt = f", and the next {in_doubt} may have been stored too" if in_doubt else ""
+    print(
+        f"Abandoned the import of {first.name}{others}. The log confirmed the first "
+        f"{abandoned.confirmed} of {format_count(abandoned.total, 'record')}{doubt}."
+    )
+
+
+def _print_topics(preview: ImportPreview) -> None:
+    print("Topics:")
+    shown = dict(preview.topics.most_common(_SHOWN_TOPICS))
+    for topic, count in shown.items():
+        print(f"  {topic or '(no topic)'}: {format_count(count, 'entry')}")
+    total = sum(file.records for file in preview.files)
+    if others := total - sum(shown.values()):
+        bound = "at least " if preview.may_lack_topics else ""
+        topics = format_count(len(preview.topics) - len(shown), "other topic")
+        print(f"  {bound}{topics}: {format_count(others, 'entry')}")
+
+
+def _describe_counts(result: ImportResult) -> str:
+    text = format_count(result.appended, "entry")
+    return f"{text}; {result.earlier} had already been imported" if result.earlier else text
+
+
+def _suggest_search(entry: NewEntry, endpoints: Endpoints) -> str:
     """Return a command that finds entries like `entry`, by a field with a word if it has one."""
     conditions = []
     for pattern in (r'"([^\W\d][\w.@/-]{0,39})"', r'"?(\w{1,40})"?'):

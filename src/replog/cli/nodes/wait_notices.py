@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from itertools import chain, repeat
 
 import replog
-from replog.cli.nodes.node_client import NodeClient
-from replog.cli.nodes.node_health import CLOSED_LINK_STATES, fetch_health, secondary_state
-from replog.cli.output import format_count, format_duration, print_pending_note
+from replog.admin.nodes.node_client import NodeClient
+from replog.admin.nodes.node_health import CLOSED_LINK_STATES, fetch_health, secondary_state
+from replog.common.printing import format_count, format_duration, print_pending_note
 
 FIRST_POLL_DELAYS_S = (0.8, 0.2)
 """The delays before the first two health polls while an append waits.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import Self
 
-from replog.cli.output import print_pending_note
+from replog.common.printing import print_pending_note
 
 NOTICE_INTERVAL_S = 5.0
 

@@ -9,9 +9,10 @@ import json
 import os
 from collections.abc import Sequence
 
-from replog.cli.output import ExitCode, fail, print_note
-from replog.notary import verify
-from replog.text import printable
+from replog.common.exit_codes import ExitCode, fail
+from replog.common.printing import print_note
+from replog.common.text import printable
+from replog.tools.notary import verify
 
 _EXPORT_FILES = ("first.tlog-proof", "last.tlog-proof", "entries.jsonl", "entries.csv")
 

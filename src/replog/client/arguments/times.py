@@ -7,7 +7,7 @@ from datetime import UTC, date, datetime, timedelta
 from typing import TypeAlias
 
 from replog.client.arguments.values import to_plain_str
-from replog.durations import parse_period
+from replog.common.durations import parse_period
 
 TimeArgument: TypeAlias = str | date | timedelta
 """A time as a caller gives it: an aware datetime, an RFC 3339 time, a date, or an age such as a

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 
 from replog.client.arguments.values import to_plain_str, validate_read_filter
-from replog.topic_filter import TopicFilter, TopicPattern
+from replog.query.topic_filter import TopicFilter, TopicPattern
 
 TOPIC_BYTES_MAX = 255
 _TOPIC_PATTERN = re.compile(r"[^\x00-\x1f\x7f-\x9f*\ud800-\udfff]+")

@@ -14,9 +14,9 @@ from typing import Final
 
 from starlette.types import Receive
 
+from replog.common.text import BYTE_ORDER_MARK
 from replog.http.bodies.media_types import require_json
 from replog.http.problems import HttpError, http_error
-from replog.text import BYTE_ORDER_MARK
 
 log = logging.getLogger("replog.http")
 

@@ -8,10 +8,16 @@ import { zoneName } from './times.js'
 const BYTE_ORDER_MARK = '\ufeff' // Without it, Excel does not read the file as UTF-8.
 // Excel's limit is 32,767. The rest of a longer text would start a new row, perhaps as a formula.
 const CELL_CHARS_MAX = 32_000
-// Where the list separator is a semicolon, Excel ignores our quotes, so a cell can also start after
-// a separator within the text.
-const FORMULA_START_PATTERN = /^(?=[\t\r\n]|\s*[=+@＝＋＠－-])|(?<=[;\t\r\n])(?="*[=+@＝＋＠－-])/g
-const NEGATIVE_NUMBER_PATTERN = /^-\d+(\.\d+)?(e[+-]?\d+)?$/i
+// These are the rules of `spreadsheet_text` in `notary/verify.py`, which gives the reasons.
+const SIGN = '[=+@＝＋＠－-]'
+const NUMBER = String.raw`-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?`
+const WORD = String.raw`\p{L}\p{N}_.`
+const NO_FORMULA = String.raw`${NUMBER}(?:, ?${NUMBER})*[,\]} ]*(?:[;\r\n]|$)|[+@-][${WORD} ,:/@+-]*[${WORD}]"`
+const FORMULA_AT_START_PATTERN = new RegExp(String.raw`^(?!${NUMBER}$)(?=\s*${SIGN})`)
+const FORMULA_INSIDE_PATTERN = new RegExp(
+  String.raw`[;\t\r\n](?: +(?==)|"*(?=${SIGN})(?!${NO_FORMULA}))`,
+  'gu',
+)
 
 /** Return the format of one download. Its `note` reports the cells that were cut so far. */
 export function createCsvFormat(columns) {
@@ -19,7 +25,7 @@ export function createCsvFormat(columns) {
   const format = { extension: 'csv', type: 'text/csv', note: '' }
   const formatCell = value => {
     let text = escapeControls(String(value))
-    if (!NEGATIVE_NUMBER_PATTERN.test(text)) text = text.replace(FORMULA_START_PATTERN, "'")
+    text = text.replace(FORMULA_AT_START_PATTERN, "'").replace(FORMULA_INSIDE_PATTERN, "$&'")
     if (text.length > CELL_CHARS_MAX) {
       text = `${text.slice(0, CELL_CHARS_MAX)}… [truncated]`
       format.note =
@@ -31,7 +37,7 @@ export function createCsvFormat(columns) {
   format.header = BYTE_ORDER_MARK + formatRow(columnLabels(columns))
   format.formatEntry = ({ id, time, by = '', topic = '', message }) => {
     if (zoneName() !== zone) throw new Error('The time zone was changed in the meantime.')
-    const tokens = columns.length || message.includes('\\u') ? jsonTokens(message) : null
+    const tokens = columns.length || /\\[u/]/.test(message) ? jsonTokens(message) : null
     const fields = columns.map(path => fieldText(tokens ?? [], path))
     const text = tokens ? withoutNeedlessEscapes(message) : message
     return formatRow([id, formatRowTime(time), by, topic, ...fields, text])

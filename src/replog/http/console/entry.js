@@ -51,16 +51,7 @@ export async function showEntry(id, options) {
   }
 }
 
-async function fetchEntry({ id }) {
-  if (!cluster.ownTopics.length) return (await readJson(`logs/${id}`, { with: 'all' })).body
-  for (const topic of cluster.ownTopics) {
-    const { body } = await readJson('logs', { topic, from: id, to: id, with: 'all' })
-    if (body.length) return body[0]
-  }
-  throw Object.assign(new Error('It does not exist, or the token may not read it.'), {
-    status: 404,
-  })
-}
+const fetchEntry = async ({ id }) => (await readJson(`logs/${id}`, { with: 'all' })).body
 
 function drawEntry() {
   const { id, entry, preview, error, onFollowTopic } = selection

@@ -23,6 +23,12 @@ export function shellQuote(text) {
   return `'${text.replaceAll("'", `'\\''`).replace(CONTROL_PATTERN, printControl)}'`
 }
 
+/** Return a `replog` command. After `--`, an argument such as "-x" is not taken for an option. */
+export function replogCommand(subcommand, argument, options) {
+  const words = argument.startsWith('-') ? [...options, '--', argument] : [argument, ...options]
+  return ['replog', ...subcommand, ...words].map(String).map(shellQuote).join(' ')
+}
+
 /**
  * Format a number with thousands separators. Loading `Intl` would delay the first draw by 0.1 s.
  */

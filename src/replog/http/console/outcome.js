@@ -67,6 +67,12 @@ function showOutcome(text, { isError = false, command = '' } = {}) {
   find('.command', outcome).hidden = !command
 }
 
+/** Return whether a change is under way, or its failure is on the screen. */
+export const isChangeUnconfirmed = () => isBusy || outcome.matches('.failure:not([hidden])')
+
+export const warnOfUnconfirmed = () =>
+  showOutcome('Your last change was not confirmed, so check the list.', { isError: true })
+
 /** Withdraw an open question, and hide the last outcome. */
 export function clearOutcome() {
   dialog.close()

@@ -16,9 +16,9 @@ const SUMMARIZED_CHARS_MAX = 20_000 // Parsing a page of longer messages would b
 const body = find('#log tbody')
 let drawn = {}
 
-export const columnLabels = (columns, timeLabel = 'Time') => [
+export const columnLabels = columns => [
   'Id',
-  `${timeLabel} (${zoneName()})`,
+  `Stored (${zoneName()})`,
   'Author',
   'Topic',
   ...columns,
@@ -36,7 +36,7 @@ export function shownColumns({ filters, columns }) {
 export function drawTable(entries, address) {
   const { id } = address
   const columns = shownColumns(address)
-  const labels = columnLabels(columns, 'Stored')
+  const labels = columnLabels(columns)
   const renderKey = String([...labels, ...address.columns]) // The rows' links have the columns.
   if (drawn.entries !== entries || drawn.renderKey !== renderKey) {
     if (drawn.entries !== entries) find('#log').scrollTop = 0

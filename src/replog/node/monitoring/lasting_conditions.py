@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
-from replog.observability import PER_REQUEST
+from replog.common.observability import PER_REQUEST
 
 WARN_AFTER_S: Final = 600.0
 """Enough time for an operator to edit and restart each node by hand."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from replog.durations import describe_duration
+from replog.common.durations import describe_duration
 
 PAUSING_CODES = frozenset({"consumer", "other"})
 """With the other codes, retention runs, and only waits for a segment to be complete or expire."""

@@ -12,7 +12,9 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
-from replog.config import PUBLISHED_ON_VARIABLE, Settings, holds_log, is_loopback
+from replog.config.addresses import is_loopback
+from replog.config.paths import holds_log
+from replog.config.settings import PUBLISHED_ON_VARIABLE, Settings
 from replog.core.errors import ConfigurationError
 from replog.storage.files import PosixFilesystem
 

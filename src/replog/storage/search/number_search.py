@@ -13,7 +13,7 @@ from functools import lru_cache
 from itertools import product
 from typing import Final
 
-from replog.storage.search.substring import has_substring, possible_patterns
+from replog.storage.reading.substring import has_substring, possible_patterns
 
 _ANCHOR_DIGITS: Final = 4
 """This many digits are rare enough in a buffer to test each occurrence."""
@@ -22,35 +22,32 @@ _ANCHOR_DIGITS_MIN: Final = 3
 _EXPONENT: Final = r'(?:[-+][0-9]{1,3}+\\"|[-+]?[0-9]{1,3}+(?:[,\]} ]|\\[nrt]))'
 """In a string, an exponent has a sign. This rules out most hexadecimal ids."""
 
-_ESCAPES: Final = (
-    (b"u003", re.compile(rb"u003(?<=\\u003)[0-9]")),
-    (b"u002", re.compile(rb"u002(?<=\\u002)[BDEbde]")),
-    (b"u0065", re.compile(rb"u0065(?<=\\u0065)")),
-    (b"u0045", re.compile(rb"u0045(?<=\\u0045)")),
-)
-"""The anchors and the patterns of escaped digits, of `+`, `-` and `.`, of `e`, and of `E`."""
+_ESCAPE_START: Final = r"\\u00"
+"""The stored start of the escape of any character of a number."""
+_LETTER_AND_EXPONENT: Final = rf"(?:[eE]{_EXPONENT}|{re.escape(_ESCAPE_START)}[46]5)"
+
+_ESCAPES: Final = (("u003", r"(?<=\\u003)[0-9]"), ("u002", r"(?<=\\u002)[BDEbde]"))
+"""The anchors and the rest of escaped digits, and of an escaped `+`, `-` or `.`."""
 
 
 def number_patterns(lines: bytes, number: str) -> Iterator[re.Pattern[bytes]]:
     """Yield patterns that together find each value in `lines` whose `plain_form` is `number`."""
-    anchored = _anchored_patterns(number)
-    if has_substring(lines, b"\\\\u00"):
-        anchored += _ESCAPES
-    return possible_patterns(lines, anchored)
+    has_escapes = has_substring(lines, _ESCAPE_START.encode())
+    return possible_patterns(lines, _anchored_patterns(number, has_escapes=has_escapes))
 
 
 @lru_cache(maxsize=256)
-def _anchored_patterns(number: str) -> tuple[tuple[bytes, re.Pattern[bytes]], ...]:
-    return tuple(
-        (anchor.encode(), re.compile((re.escape(anchor) + rest).encode()))
-        for anchor, rest in dict.fromkeys(_anchors(number))
-    )
+def _anchored_patterns(number: str, *, has_escapes: bool) -> tuple[tuple[bytes, bytes], ...]:
+    anchors = dict.fromkeys(_anchors(number, has_escapes=has_escapes))
+    return tuple((anchor.encode(), (re.escape(anchor) + rest).encode()) for anchor, rest in anchors)
 
 
-def _anchors(number: str) -> Iterator[tuple[str, str]]:
+def _anchors(number: str, *, has_escapes: bool) -> Iterator[tuple[str, str]]:
     """Yield each anchor, and a pattern for the text that follows it."""
+    if has_escapes:
+        yield from _ESCAPES
     if number == "0":
-        yield "0", f"(?:[eE]{_EXPONENT}|{_plain_end('0', '')}|{_plain_end('-0', '')})"
+        yield "0", f"(?:{_LETTER_AND_EXPONENT}|{_plain_end('0', '')}|{_plain_end('-0', '')})"
         return
     head = number.rstrip("0")
     digits = head.replace(".", "").lstrip("-0")
@@ -59,8 +56,10 @@ def _anchors(number: str) -> Iterator[tuple[str, str]]:
         yield number, _plain_end(number, "")
         for digit, letter in product((digits[-1], "0"), "eE"):
             yield digit + letter, _EXPONENT
+        if has_escapes:
+            yield from ((f"u{ord(letter):04x}", "") for letter in "eE")
         return
-    end = f"(?:[0.]*+[eE]{_EXPONENT}|{_plain_end(head, number.removeprefix(head))})"
+    end = f"(?:[0.]*+{_LETTER_AND_EXPONENT}|{_plain_end(head, number.removeprefix(head))})"
     # The digits can have a dot anywhere. It breaks both of these anchors only where they overlap.
     digits = digits[1 - 2 * _ANCHOR_DIGITS :]
     yield digits[-_ANCHOR_DIGITS:], end

@@ -1,6 +1,7 @@
 """`POST /logs`: response bytes, write concern, timeout and errors."""
 
 import asyncio
+import json
 import sys
 from dataclasses import replace
 
@@ -17,7 +18,7 @@ from replog.http.routes.append.append_request import AppendRequest
 from replog.http.routes.append.route import AppendInProgress, AppendRoute
 from replog.node.pending_requests import NodeFailedError
 from replog.storage.format.lines import encode_message, entry_line
-from tests.http.fake_node import FakeNode
+from tests.http.fake_node import LOG_PREFIX, FakeNode
 from tests.http.raw import request_bytes
 from tests.http.server_pool import PooledServer
 from tests.support.waiting import wait_until
@@ -266,7 +267,10 @@ def test_append_response_does_not_depend_on_body_framing(target, headers, body):
      "/logs?min_id=3&limit=1", "/logs?min_id=4&timeout=0.1", "/logs/1?min_id=3", "/logs/1?min_id=4",
      "/logs?min_id=x", "/logs?min_id=1&to=1", "/logs?timeout=1", "/logs/1?limit=1",
      "/logs/2?with=all", "/logs/4?with=all", "/logs/2?with=x", "/logs?with=time&limit=1",
-     "/logs?with=time", "/logs?with=time&from=9", "/logs/2?with=time&with=by"],
+     "/logs?with=time", "/logs?with=time&from=9", "/logs/2?with=time&with=by",
+     "/logs?to=2&limit=1", "/logs?to=2&last=1", "/logs?to=0", "/logs?from=3&last=2",
+     "/logs?topic=*&limit=2", "/logs?topic=%2A&with=all", "/logs/1?topic=*", "/logs/1?to=1",
+     f"/logs?from=2-{LOG_PREFIX}&limit=1&min_id=3-{LOG_PREFIX}", "/logs?from=2-ffffffff"],
 )  # fmt: skip
 def test_read_response_is_the_same_on_the_fast_and_asgi_paths(master, monkeypatch, target):
     master.node.lines = [entry_line(EntryId(i), encode_message(f"m{i}")) for i in (1, 2, 3)]
@@ -296,6 +300,15 @@ def test_read_takes_the_fast_path_only_if_it_need_not_wait(master, query, is_fas
     master.request("GET", f"/logs/1?{query}")
     has_asked_to_wait = any(asked.min_id for asked in master.node.freshness)
     assert has_asked_to_wait != is_fast
+
+
+@pytest.mark.parametrize("others", ["limit=2", "limit=2000&topic=%2A&with=all", "to=3&with=all"])
+def test_pages_of_links_and_consumers_take_the_fast_path(master, others):
+    master.node.lines = [entry_line(EntryId(i), encode_message("m")) for i in (1, 2, 3)]
+    master.node.in_memory_entries = 10
+    response = master.request("GET", f"/logs?from=2-{LOG_PREFIX}&min_id=3-{LOG_PREFIX}&{others}")
+    assert [entry["id"] for entry in json.loads(response.body)] == [2, 3]
+    assert not any(asked.min_id for asked in master.node.freshness)
 
 
 def test_small_body_arriving_after_its_head_uses_the_fast_path(master):

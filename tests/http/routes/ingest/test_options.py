@@ -14,8 +14,8 @@ from replog.http.routes.ingest.options import (
     NamedHeader,
     OptionWarnings,
 )
-from replog.storage.search.condition_parser import parse_conditions
-from replog.storage.search.json_search import has_fields
+from replog.query.condition_parser import parse_conditions
+from replog.query.json_matching import has_fields
 from tests.http.raw import request_bytes
 
 JSON = {"Content-Type": "application/json"}

@@ -13,8 +13,8 @@ from unittest.mock import patch
 import pytest
 
 from replog.http.routes.ingest.body import parse_batches
-from replog.storage.search.condition_parser import parse_conditions
-from replog.storage.search.json_search import has_fields
+from replog.query.condition_parser import parse_conditions
+from replog.query.json_matching import has_fields
 from tests.project.source import ROOT
 
 TIME, UNIX_TIME = "2026-03-04T05:06:07Z", 1772600767

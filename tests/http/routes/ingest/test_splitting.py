@@ -7,7 +7,7 @@ import pytest
 
 from replog.http.routes.ingest.splitting import split_record
 from replog.http.routes.ingest.step_budget import StepBudget
-from replog.storage.search.json_search import decode_document, has_value
+from replog.query.json_matching import decode_document, has_value
 
 
 def split(record, path):

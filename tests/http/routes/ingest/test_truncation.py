@@ -13,8 +13,8 @@ from replog.http.routes.ingest import truncation
 from replog.http.routes.ingest.body import Delivery, parse_batches, shrink_batch
 from replog.http.routes.ingest.options import NamedHeader
 from replog.http.routes.ingest.truncation import truncate, truncate_further
-from replog.storage.search.condition_parser import parse_conditions
-from replog.storage.search.json_search import has_fields
+from replog.query.condition_parser import parse_conditions
+from replog.query.json_matching import has_fields
 from tests.http.random_json import random_value
 
 LIMIT = 20_000

@@ -18,7 +18,7 @@ from replog.http.routes.read.request import (
     parse_read_headers,
 )
 from replog.node.monitoring.status import NO_READ_REQUIREMENTS, ReadRequirements
-from replog.storage.search.json_search import FieldCondition
+from replog.storage.search.line_patterns import FieldCondition
 
 
 def _refused(query):
@@ -113,8 +113,8 @@ def test_invalid_time_is_refused(text):
         ("timeout=inf", "timeout"), ("timeout=nan", "timeout"), ("timeout=", "timeout"),
         ("timeout=.5", "timeout"), ("wait=301", "wait"), ("wait=-0", "wait"), ("wait=", "wait"),
         ("wait=1,5", "wait"), ("wait=%D9%A2", "wait"),
-        ("last=1&from=1", "last"), ("since=2026-11-22T22:10:00Z&from=1", "since"),
-        ("last=1&since=2026-11-22T22:10:00Z", "last"), ("last=1&wait=1", "last"),
+        ("since=2026-11-22T22:10:00Z&from=1", "since"),
+        ("last=1&wait=1", "last"),
         ("since=2026-11-22T22:10:00Z&wait=1", "since"),
         ("min_id=1&min_id=1", "min_id"), ("minid=1", "minid"), ("maxlag=1", "maxlag"),
     ],
@@ -129,7 +129,7 @@ def test_invalid_read_parameter_is_refused_by_name(query, parameter):
     ("query", "code"),
     [
         ("form=1", "unknown"), ("from=1&from=2", "repeated"), ("from=x", "invalid"),
-        ("where=a", "invalid"), ("last=1&from=1", "invalid"), ("from=%FF", "invalid"),
+        ("where=a", "invalid"), ("last=1&wait=1", "invalid"), ("from=%FF", "invalid"),
     ],
 )  # fmt: skip
 def test_refused_parameter_has_a_code_and_the_text_that_released_clients_match(query, code):

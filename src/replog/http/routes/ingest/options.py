@@ -14,7 +14,7 @@ from replog.http.api_schema import Parameter
 from replog.http.bodies.json_body import quote_for_error
 from replog.http.problems import parameter_error
 from replog.http.routes.ingest.splitting import LEVELS_MAX
-from replog.storage.search.condition_parser import ConditionError, parse_conditions
+from replog.query.condition_parser import ConditionError, parse_conditions
 
 log = logging.getLogger("replog.http")
 

@@ -1,8 +1,8 @@
 """Split a record into the elements of one of its arrays, for `split=PATH`.
 
 A path means the same as in `where`. Searches decode a whole message to follow it
-(`json_search.has_value`), which a body of 16 MiB is too large for, so this module follows it in the
-JSON text.
+(`json_matching.has_value`), which a body of 16 MiB is too large for, so this module follows it in
+the JSON text.
 """
 
 from __future__ import annotations

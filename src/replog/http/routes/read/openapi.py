@@ -15,7 +15,7 @@ from replog.http.api_schema import (
 from replog.http.responses import Entry
 from replog.http.routes.read.request import ENTRY_PARAMETERS, PARAMETERS
 
-_RESPONSE_HEADER_DOCS = {
+LOG_HEADER_DOCS = {
     "Log-Committed": "The last id that was visible to this read, such as `1042`.",
     "Log-Head": (
         "The last id on this node's disk and the hash of the log at that id, as in `1042;9c2a…`. "
@@ -35,6 +35,10 @@ _RESPONSE_HEADER_DOCS = {
         "`unreachable` on a secondary that has lost contact with the master, and on a master that "
         "was replaced. The response may then lack acknowledged entries."
     ),
+    "Log-Topics": "`limited` if the token may read only some topics. The ids then have gaps.",
+}
+_RESPONSE_HEADER_DOCS = {
+    **LOG_HEADER_DOCS,
     "Vary": "Always `Accept, Accept-Encoding`, because both headers affect the response.",
     "Cache-Control": "`no-cache` if the response has an ETag, otherwise `no-store`.",
     "ETag": (
@@ -125,7 +129,8 @@ HEAD_OPERATION = describe_operation(
 READ_ENTRY_OPERATION = describe_operation(
     "read_entry",
     "Read one entry",
-    "Returns a committed entry by id. Entries never change, so the response has an ETag.",
+    "Returns a committed entry by id. Entries never change, so the response has an ETag. A "
+    "token that is limited to some prefixes gets no ETag, and 404 for an entry of another topic.",
     parameters=ENTRY_PARAMETERS,
     responses=_read_responses(
         f"The entry. {_ERASED_LEAF_DOC}",

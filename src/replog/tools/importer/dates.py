@@ -1,0 +1,209 @@
+"""Reads dates that are not ISO, such as 24/03/2026 or Mar 24, 2026, and finds their order."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from enum import StrEnum
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from replog.tools.importer.months import MONTH_NAME, read_month
+
+_WEEKDAY: Final = re.compile(r"^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? ", re.IGNORECASE)
+_YEAR_AFTER_CLOCK: Final = re.compile(r"^([A-Za-z]{3} \d\d?)( \d\d:.*?)( \d{4})\b")
+"""`date` and git write `Mar 24 14:42:35 2024`."""
+_CLOCK_AFTER_DATE: Final = r"(?:(?:[T:]|,?[ ](?:at[ ]|[-@][ ])?)([0-9][0-9]?[:.].*))?"
+_DATE_AND_CLOCK: Final = re.compile(
+    rf"""
+    ([0-9]{{1,4}} | [^\W\d]{{3,12}}) (?:st|nd|rd|th|er)? ([-/. ]) [ ]? (?:de[ ])?
+    ([0-9][0-9]? | [^\W\d]{{3,12}}) (?:st|nd|rd|th|(?<=\D)\.)? [-/., ] [ ]? (?:de[ ])?
+    ([0-9]{{1,4}}) {_CLOCK_AFTER_DATE}
+    """,
+    re.VERBOSE,
+)
+_JOINED_DATE_AND_CLOCK: Final = re.compile(
+    rf"([0-9][0-9]?)()([A-Za-z]{{3}})((?:[0-9][0-9]){{1,2}}){_CLOCK_AFTER_DATE}"
+)
+"""SAS and Stata write `24MAR2026`, without a separator."""
+_EAST_ASIAN_DATE: Final = re.compile(
+    r"^([0-9]{4})[年년] ?([0-9][0-9]?)[月월] ?([0-9][0-9]?)[日일] ?"
+)
+_CLOCK: Final = re.compile(
+    r"([01]?\d|2[0-4])[:.]([0-5]\d)(?:[:.]([0-5]\d|60)(?:[.,:](\d+))?)?(?![\d:])"
+    r"(?: ?([AaPp])\.? ?[Mm]\b\.?)?(.*)",
+    re.ASCII,
+)
+_WITHOUT_YEAR: Final = re.compile(r"[A-Za-z]{3,9} +\d\d? \d\d:[\d:.]+")
+ISO_DATE: Final = re.compile(r"\s*\d{4}-\d\d-\d\d")
+ANY_DATE: Final = re.compile(
+    rf"""
+    (?<![\d.]) (?: \d{{4}} [-/.] \d\d? [-/.] \d\d? | \d\d? [-/.] \d\d? [-/.] (?:\d\d){{1,2}} )
+      (?![.]?\d)
+    | \b\d\d? [-/. ]+ (?:de[ ])? {MONTH_NAME} [-/., ]+ (?:de[ ])? \d\d
+    | \b\d\d? {MONTH_NAME} (?:19|20)\d\d | \d{{4}} [年년] [ ]? \d\d? [月월] [ ]? \d
+    | \b{MONTH_NAME} [ ]+ \d\d? \w{{0,2}},? [ ] \d\d
+    """,
+    re.ASCII | re.VERBOSE,
+)
+"""Finds what looks like a date, including an ISO date, anywhere in a text."""
+
+
+class DateOrder(StrEnum):
+    """The values are the codes of `strptime`, in that order."""
+
+    DAY_FIRST = "dmy"
+    MONTH_FIRST = "mdy"
+    YEAR_FIRST = "ymd"
+
+
+class WrittenDate(NamedTuple):
+    first: str
+    separator: str
+    second: str
+    third: str
+
+    def __str__(self) -> str:
+        return self.separator.join((self.first, self.second, self.third))
+
+    @property
+    def has_short_year(self) -> bool:
+        return len(self.third) < 4 and not (len(self.first) == 4 and self.first.isdigit())
+
+    def format(self, order: DateOrder) -> str:
+        """Return the `--time-format` that reads this date in `order`."""
+        codes = order if self.has_short_year else order.replace("y", "Y")
+        return self.separator.join(f"%{code}" for code in codes)
+
+
+def split_date(text: str) -> tuple[WrittenDate, str] | None:
+    """Return what may be a date, and the clock after it or "". No other text may surround them."""
+    text = " ".join(text.split())
+    if not text[:1].isdigit():
+        text = _YEAR_AFTER_CLOCK.sub(r"\1\3\2", _WEEKDAY.sub("", text))
+    elif not text.isascii():
+        text = _EAST_ASIAN_DATE.sub(r"\1/\2/\3 ", text).rstrip()
+    match = _DATE_AND_CLOCK.fullmatch(text) or _JOINED_DATE_AND_CLOCK.fullmatch(text)
+    if match is None:
+        return None
+    return WrittenDate(*match.group(1, 2, 3, 4)), match[5] or ""
+
+
+@lru_cache(maxsize=16_384)
+def read_date(date: WrittenDate) -> Mapping[DateOrder, str]:
+    """Return the ISO date for each order in which `date` is valid."""
+    text = f"{date.first}/{date.second}/{date.third}"
+    # The name of the month, or a year of four digits at the start, shows the order.
+    if month := read_month(date.first):
+        iso = _to_iso(f"{month}/{date.second}/{date.third}", "%m/%d/%Y")
+    elif month := read_month(date.second):
+        pattern = "%d/%m/%y" if date.has_short_year else "%d/%m/%Y"
+        iso = _to_iso(f"{date.first}/{month}/{date.third}", pattern)
+    else:
+        iso = _to_iso(text, "%Y/%m/%d")
+    if iso:
+        return dict.fromkeys(DateOrder, iso)
+    with_slashes = WrittenDate(date.first, "/", date.second, date.third)
+    readings = {order: _to_iso(text, with_slashes.format(order)) for order in DateOrder}
+    return {order: iso for order, iso in readings.items() if iso}
+
+
+def _to_iso(text: str, format: str) -> str | None:
+    with suppress(ValueError):
+        return datetime.strptime(text, format).date().isoformat()  # noqa: DTZ007
+    return None
+
+
+def order_of_format(format: str | None) -> DateOrder | None:
+    """Return the order of a `--time-format` that starts with a date of three numbers."""
+    match = re.match(r"%([dmyY])[-/. ]+%([dm])[-/. ]+%([dyY])", format or "")
+    codes = "".join(match.groups()).lower() if match else ""
+    return next((order for order in DateOrder if order == codes), None)
+
+
+def iso_clock(clock: str) -> str | None:
+    """Return a clock such as `2:42 PM PST` as `14:42 PST`, or None if it is not valid."""
+    if (match := _CLOCK.fullmatch(clock)) is None:
+        return None
+    hour_text, minute, second, fraction, half, zone = match.groups("")
+    hour = int(hour_text)
+    if half and hour <= 12:
+        hour = hour % 12 + (12 if half in "Pp" else 0)
+    return f"{hour:02}:{minute}{second and ':'}{second}{fraction and '.'}{fraction}{zone}"
+
+
+def is_date(text: str) -> bool:
+    """Return whether `text` is a date without a clock, in any order of day and month."""
+    parts = split_date(text)
+    return parts is not None and not parts[1] and bool(read_date(parts[0]))
+
+
+def lacks_year(text: str) -> bool:
+    """Return whether `text` is a time as syslog writes it."""
+    return _WITHOUT_YEAR.fullmatch(_WEEKDAY.sub("", text)) is not None
+
+
+class DateReader:
+    """Reads the dates of one field, which all have the same order. Call `observe` first.
+
+    Args:
+        given: the order of `--time-format`.
+
+    Attributes:
+        orders: the orders that fit the dates so far.
+    """
+
+    def __init__(self, given: DateOrder | None = None) -> None:
+        self._given = given
+        self._evidence: WrittenDate | None = None
+        self._usual_date_max = (datetime.now(UTC) + timedelta(days=366)).date().isoformat()
+        self.orders = set(DateOrder)
+
+    def observe(self, date: WrittenDate) -> None:
+        """Rule out the orders that do not fit `date`. `to_iso` reports a contradiction."""
+        fitting = self.orders & read_date(date).keys()
+        if fitting and fitting != self.orders:
+            self.orders = fitting
+            self._evidence = date
+
+    def prefer(self, order: DateOrder) -> None:
+        """Choose `order`, unless the dates have ruled it out."""
+        if order in self.orders:
+            self.orders = {order}
+
+    def confirms(self, guess: DateReader, dates: Iterable[WrittenDate]) -> bool:
+        """Return whether `guess`, which has observed only some of `dates`, reads them alike."""
+        if self.orders == guess.orders:
+            return True
+        try:
+            return all(self.to_iso(date) == guess.to_iso(date) for date in dates)
+        except ValueError:
+            return False
+
+    def to_iso(self, date: WrittenDate) -> str | None:
+        """Return None if `date` is no date. Raises: ValueError, if its meaning is unclear."""
+        readings = read_date(date)
+        orders = [order for order in readings if order in self.orders]
+        if self._given in orders:
+            return readings[self._given]
+        if not readings:
+            return None
+        if not orders:
+            raise ValueError(
+                f"the file has both '{self._evidence}' and '{date}', with the day and the month in "
+                "the other order; correct one of them"
+            )
+        if date.separator == "." and DateOrder.DAY_FIRST in orders:
+            orders = [order for order in orders if order is not DateOrder.MONTH_FIRST]
+        iso = readings[orders[0]]
+        if any(readings[order] != iso for order in orders):
+            formats = " or ".join(f"--time-format '{date.format(order)}'" for order in orders)
+            raise ValueError(f"no date shows which part of '{date}' comes first; add {formats}")
+        if date.has_short_year and iso > self._usual_date_max and self._given is None:
+            raise ValueError(
+                f"the century of '{date}' is unclear; write the year in full, or add "
+                f"--time-format '{date.format(orders[0])}' if it is {iso[:4]}"
+            )
+        return iso

@@ -1,0 +1,241 @@
+"""A table's amounts and dates are respelled, kept as text, or refused as ambiguous."""
+
+import csv
+import io
+import json
+
+import pytest
+
+from replog.tools.importer.source import InputError
+
+
+@pytest.fixture
+def column(read):
+    def column(cells, name="value", delimiter=",", **options):
+        """Return the stored values, after checking that each cell's text is stored too."""
+        csv.writer(text := io.StringIO(), delimiter=delimiter).writerows(
+            [("row", name), *enumerate(cells)]
+        )
+        rows = [*map(json.loads, read(text.getvalue(), name="table.csv", **options))]
+        assert [row.get("@original", row)[name] or "" for row in rows] == cells
+        return [row[name] for row in rows]
+
+    return column
+
+
+@pytest.mark.parametrize(
+    ("cell", "number"),
+    [
+        ("12,400.00", "12400.00"),
+        ("1.200,50", "1200.50"),
+        ("1,23,456.00", "123456.00"),
+        ("CHF 1'200.50", "1200.50"),
+        ("1\u202f200,50\xa0€", "1200.50"),
+        ("-36,99", "-36.99"),
+        ("36,99", "36.99"),
+        ("-0,125 €", "-0.125"),
+        ("($1,050.00)", "-1050.00"),
+        ("- $50.00", "-50.00"),
+        ("500.00-", "-500.00"),
+        ("+120.00", "120.00"),
+        ("\u22125", "-5"),
+        ("$1,200", "1200"),
+        ("$.50", "0.50"),
+        ("R$ 1.200,50", "1200.50"),
+        ("1.234.567", "1234567"),
+        ("1 200", "1200"),
+        ("(415)", "-415"),
+        ("12.5%", "12.5"),
+        ("-\uff13\uff16.\uff19\uff19", "-36.99"),
+        ("00012,50", "12.50"),
+        (",50", "0.50"),
+        ("5.50 ZAR", "5.50"),
+        (" 950.00 ", "950.00"),
+    ],
+)
+def test_formatted_amount_among_numbers_becomes_a_plain_decimal(column, cell, number):
+    assert column(["7", cell, "", "N/A"]) == ["7", number, None, "N/A"]
+
+
+@pytest.mark.parametrize(
+    ("name", "cells", "values"),
+    [
+        ("Amount", ["+500", "-20"], ["500", "-20"]),
+        ("Amount", ["+5.5", "1.234"], ["5.5", "1.234"]),
+        ("Net", ["+50.00", "+7", "-9.99"], ["50.00", "7", "-9.99"]),
+        ("Net", ["+1,200.00", "+7"], ["1200.00", "7"]),
+        ("Net", ["+36,99", "-1,50", "+7"], ["36.99", "-1.50", "7"]),
+    ],
+)
+def test_amount_loses_its_plus_sign(column, name, cells, values):
+    assert column(cells, name) == values
+
+
+@pytest.mark.parametrize(
+    "cells",
+    [
+        ["120.00", "-5.5", "1e-05", "1.234", "007"],
+        ["+14155550100", "+4930123456"],
+        ["+0100", "-0500"],
+        ["1.10", "3.11", "22.04 LTS", "1.2.3"],
+        ["(415)", "(212)"],
+        ["1-", "3-"],
+        ["612 345 678", "612345679", "+45 123 456"],
+        ["+1.4155550100", "(555) 123-4567"],
+        ["CAD100", "TL 123"],
+        ["10.100.100.100", "192.168.10.200"],
+        ["12.345.678", "23.456.789"],
+        ["22,443,8080", "80"],
+        ["5 kg", "12 kg"],
+        ["paid 1,050.00 today", "$5", "see the invoice"],
+        ["1.2.3000", "1.2.3001"],
+        ["2026.1.2", "2026.10.3"],
+        ["1.2.10", "2.11.12"],
+        ["12DEC24", "10ABC2026"],
+        ["12 Main 20", "3 boxes 12"],
+        ["46105", "46106.5"],
+        ["2026-03-24", "2026-03-24 14:42:00"],
+    ],
+)
+def test_plain_numbers_and_codes_stay_as_written(column, cells):
+    assert column(cells) == cells
+
+
+@pytest.mark.parametrize(
+    ("name", "cell"),
+    [
+        ("Sort Code", "20-11-12"),
+        ("build", "1.2.2000"),
+        ("Phone", "555 123"),
+        ("Lot code", "24MAR2026"),
+        ("Sales to date", "46105"),
+        ("Date", "20260324"),
+        ("Candidate", "46105"),
+    ],
+)
+def test_code_that_looks_like_a_date_or_an_amount_stays_as_written(column, name, cell):
+    assert column([cell], name) == [cell]
+
+
+@pytest.mark.parametrize(
+    ("cells", "values"),
+    [
+        (["03/02/2026", "24/03/2026 14:42"], ["2026-02-03", "2026-03-24T14:42"]),
+        (
+            ["2/3/2026 12:05 AM", "3/24/2026 2:42:07 PM PDT"],
+            ["2026-02-03T00:05", "2026-03-24T14:42:07 PDT"],
+        ),
+        (["03.02.2026", "2026-03-24", "00.00.0000"], ["2026-02-03", "2026-03-24", "00.00.0000"]),
+        (["2/8/19", "2/20/19"], ["2019-02-08", "2019-02-20"]),
+        (["Mar 4, 2026", "4-Mar-26", "2026/3/4", "2026.03.04"], ["2026-03-04"] * 4),
+        (["4. März 2026", "4 mars 2026", "4 de marzo de 2026", "04-mrt-26"], ["2026-03-04"] * 4),
+        (["1er févr. 2026", "1 Okt 2026 14:42"], ["2026-02-01", "2026-10-01T14:42"]),
+        (["24MAR2026", "24MAR2026:14:42:07"], ["2026-03-24", "2026-03-24T14:42:07"]),
+        (["24dec2025", "01feb2026"], ["2025-12-24", "2026-02-01"]),
+        (["2026年3月24日", "2026년 3월 24일 14:42"], ["2026-03-24", "2026-03-24T14:42"]),
+        (["24/03/2026", *["pending"] * 5], ["2026-03-24", *["pending"] * 5]),
+    ],
+)
+def test_dates_become_iso(column, cells, values):
+    assert column(cells) == values
+
+
+@pytest.mark.parametrize(
+    ("name", "cells", "values"),
+    [
+        ("value", ["24.3.22", "25.10.22", "11.11.22"], ["2022-03-24", "2022-10-25", "2022-11-11"]),
+        ("Datum", ["24.3.22", "25.4.22"], ["2022-03-24", "2022-04-25"]),
+    ],
+)
+def test_dates_without_leading_zeros_need_the_same_format_as_others(column, name, cells, values):
+    with pytest.raises(InputError, match=r"--time-format '%d\.%m\.%y'"):
+        column(cells, name)
+    assert column(cells, name, time_format="%d.%m.%y") == values
+
+
+@pytest.mark.parametrize("first", ["24 Jan 2026", "24 stycznia 2026"])
+def test_column_is_refused_if_the_name_of_a_month_cannot_be_read(column, first):
+    cells = ["2 marca 2026", first, first]
+    with pytest.raises(InputError, match=r"'2 marca 2026' on line 2.*--text value"):
+        column(cells)
+    assert column(cells, text=("value",)) == cells
+
+
+@pytest.mark.parametrize("name", ["Date", "Date posted", "OrderDate", "created_at"])
+@pytest.mark.parametrize("cells", [["46105", "46106"], ["46105,5"], ["46105", *["2026-03-24"] * 3]])
+def test_day_numbers_of_a_spreadsheet_are_refused_under_the_name_of_a_date(column, name, cells):
+    with pytest.raises(InputError, match=rf"'{name}'.*line 2.*format the column as a date.*--text"):
+        column(cells, name)
+    assert column(cells, name, text=(name,)) == cells
+
+
+def test_column_takes_the_order_of_day_and_month_from_another_one(read):
+    [message] = read("booked,valued\n24/03/2026,01/04/2026\n")
+    assert json.loads(message)["valued"] == "2026-04-01"
+
+
+@pytest.mark.parametrize(
+    ("cells", "delimiter", "remedy", "options", "last"),
+    [
+        (["950", "12,400"], ",", "--decimal", {"decimal": "."}, "12400"),
+        (["950", "12,400"], ",", "--decimal", {"decimal": ","}, "12.400"),
+        (["950", "12.400"], ";", "--decimal", {"decimal": ","}, "12400"),
+        (["950", "12.400"], ";", "--decimal", {"decimal": "."}, "12.400"),
+        (["3,4", "1,5"], ",", "--decimal", {"decimal": ","}, "1.5"),
+        (["$5.50", "1.200 €"], ",", "--decimal", {}, None),
+        (["5.50", "-5,50"], ",", "two decimal marks", {}, None),
+        (["950.00", "500.00 CR"], ",", "'500.00 CR' on line 3", {}, None),
+        (["950.00", "1 200 Ksh"], ",", "'1 200 Ksh' on line 3", {}, None),
+        (["1,200.00", "12,34.5"], ",", "'12,34.5' on line 3", {}, None),
+        (["$1,200", "$12k"], ",", "line 3", {}, None),
+        (["1,200.00", "5.00", "$5 to $10"], ",", "line 4", {}, None),
+        (["5,50", "100,-"], ";", "line 3", {}, None),
+        (["3/4/2026"], ",", "--time-format '%m/%d/%Y'", {"time_format": "%m/%d/%Y"}, "2026-03-04"),
+        (["24.03.22"], ",", "--time-format '%d.%m.%y'", {"time_format": "%d.%m.%y"}, "2022-03-24"),
+        (["13/4/2026", "4/13/2026"], ",", "other order", {}, None),
+    ],
+)
+def test_ambiguous_column_is_refused_with_remedies_that_work(
+    column, *, cells, delimiter, remedy, options, last
+):
+    with pytest.raises(InputError, match=f"the column 'value'.*{remedy}.*--text value"):
+        column(cells, delimiter=delimiter)
+    assert column(cells, delimiter=delimiter, text=("value",)) == cells
+    if options:
+        assert column(cells, delimiter=delimiter, **options)[-1] == last
+
+
+def test_unreadable_cell_among_plain_numbers_is_refused_if_they_are_named_amounts(column):
+    cells = ["5.50", "7.00", "about 36.99"]
+    with pytest.raises(InputError, match=r"'about 36\.99' on line 4"):
+        column(cells, "Amount")
+    assert column(cells) == cells
+
+
+@pytest.mark.parametrize(
+    ("cell", "number"),
+    [("1 200 000", "1200000"), ("12.400.000", "12400000"), ("CHF1200", "1200"), ("TL 123", "123")],
+)
+def test_amount_that_looks_like_a_code_is_respelled_if_it_is_named_an_amount(column, cell, number):
+    assert column([cell], "Amount") == [number]
+    assert column([cell]) == [cell]
+
+
+def test_amounts_in_an_unknown_currency_are_refused_if_they_are_named_amounts(column):
+    cells = ["12.50 PHP", "100.00 PHP"]
+    with pytest.raises(InputError, match=r"'12\.50 PHP' on line 2"):
+        column(cells, "Amount")
+    assert column(cells) == cells
+
+
+def test_last_cell_of_a_long_file_decides_the_decimal_mark(column):
+    assert column(["12,400"] * 40_000 + ["1.000,5"])[0] == "12.400"
+
+
+def test_column_named_original_keeps_its_cells(read):
+    [message] = read("@original,sum\nx,$5\n")
+    assert json.loads(message) == {"@original": "x", "sum": "5", "@original_1": {"sum": "$5"}}
+
+
+def test_respelled_columns_get_no_warning(warnings_of):
+    assert not warnings_of('day,sum\n24/03/2026,"12,400.00"\n')
