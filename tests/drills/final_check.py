@@ -30,6 +30,8 @@ class Ledger:
         sent: The operator's own appends.
         entries: The committed messages that were seen, by id. They stand in for trimmed entries.
         losable: The messages that a procedure is documented to lose.
+        unconfirmed: The messages that the survivor of a loss had, but did not know to be committed.
+            They may get a second webhook id.
         erased_ids: The entries that must now be the placeholder. `entries` keeps their old text.
         old_log: The entries with which the drill started.
         archives: The backups that are no longer extended, but were kept.
@@ -40,6 +42,7 @@ class Ledger:
     markers: list[Marker] = field(default_factory=list)
     entries: dict[int, str] = field(default_factory=dict)
     losable: set[str] = field(default_factory=set)
+    unconfirmed: set[str] = field(default_factory=set)
     erased_ids: set[int] = field(default_factory=set)
     old_log: OldLog | None = None
     archives: list[str] = field(default_factory=list)
@@ -95,7 +98,7 @@ def check_system(system: System) -> None:
     check_rows([sent.message for sent in system.relay.sent], log, ledger.losable)
     if system.consumer in system.programs:
         first_id = ledger.old_log.first_id
-        check_deliveries(system.consumer.deliveries, log, ledger.losable, first_id)
+        check_deliveries(system.consumer.deliveries, log, ledger, first_id)
     if system.subscriber in system.programs:
         check_subscription(system.subscriber.received(), ledger, log)
 
@@ -204,15 +207,18 @@ def check_rows(rows: Sequence[str], log: Sequence[str], losable: set[str]) -> No
 
 
 def check_deliveries(
-    deliveries: Mapping[str, set[str]], log: Sequence[str], losable: set[str], first_id: int = 1
+    deliveries: Mapping[str, set[str]], log: Sequence[str], ledger: Ledger, first_id: int = 1
 ) -> None:
     """Assert that the receiver got every entry, and can drop duplicates by their `webhook-id`."""
-    log = log[first_id - 1 :]
-    missed = [id_ for id_, message in enumerate(log, first_id) if message not in deliveries]
+    entries = dict(enumerate(log[first_id - 1 :], first_id))
+    missed = [id_ for id_, message in entries.items() if message not in deliveries]
     assert not missed, f"the webhook consumer skipped the entries {missed}"
-    ids = [deliveries[message] for message in log if message not in losable]
-    assert all(len(one) == 1 for one in ids), "an entry arrived with two webhook ids"
-    assert len(set().union(*ids)) == len(ids), "two entries arrived with one webhook id"
+    kept = [message for message in entries.values() if message not in ledger.losable]
+    confirmed = [message for message in kept if message not in ledger.unconfirmed]
+    repeated = [deliveries[message] for message in confirmed if len(deliveries[message]) > 1]
+    assert not repeated, f"entries arrived with two webhook ids: {repeated}"
+    ids = [id_ for message in kept for id_ in deliveries[message]]
+    assert len(set(ids)) == len(ids), "two entries arrived with one webhook id"
 
 
 def check_subscription(received: Sequence[str], ledger: Ledger, log: Sequence[str]) -> None:

@@ -120,4 +120,14 @@ def test_missing_row_or_delivery_is_reported():
     with pytest.raises(AssertionError, match="rows are lost"):
         check_rows(["a", "b"], ["b"], set())
     with pytest.raises(AssertionError, match="skipped the entries"):
-        check_deliveries({"b": {"2"}}, ["a", "b"], set())
+        check_deliveries({"b": {"2"}}, ["a", "b"], Ledger())
+
+
+def test_second_webhook_id_is_excused_only_for_an_unconfirmed_entry():
+    deliveries = {"a": {"1-old"}, "b": {"2-old", "2-new"}}
+    check_deliveries(deliveries, ["a", "b"], Ledger(unconfirmed={"b"}))
+    with pytest.raises(AssertionError, match="two webhook ids"):
+        check_deliveries(deliveries, ["a", "b"], Ledger(unconfirmed={"a"}))
+    deliveries["b"] = {"1-old", "2-new"}
+    with pytest.raises(AssertionError, match="one webhook id"):
+        check_deliveries(deliveries, ["a", "b"], Ledger(unconfirmed={"b"}))
