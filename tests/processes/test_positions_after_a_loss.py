@@ -159,7 +159,10 @@ def test_lossless_promotion_stops_no_program_and_changes_no_identity(tmp_path):
 
 @pytest.mark.parametrize("accepts_loss", [True, False])
 def test_majority_that_lost_committed_entries_stops_their_readers(tmp_path, accepts_loss):
-    """The winner has no flag, either because nobody had one or because a restart has ended it."""
+    """The winner has no flag, either because nobody had one or because a restart has ended it.
+
+    An election needs no flag only if every node has forgotten that the entries were committed.
+    """
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all()
         cluster.wait_voting(*cluster.nodes)
@@ -174,12 +177,15 @@ def test_majority_that_lost_committed_entries_stops_their_readers(tmp_path, acce
             data = segment.read_bytes()
             segment.write_bytes(data[: data.rfind(b"\n", 0, data.index(b'"lost 0"')) + 1])
 
+        (cluster.node[S1].data / "marks").unlink()
         if accepts_loss:
             (cluster.master.data / "accept-loss").touch()
-        for name in (S1, MASTER):  # Each node truncates its tail alone, and forgets the commit.
+        else:
+            (cluster.master.data / "marks").unlink()
+        for name in (S1, MASTER):
             cluster.start(name)
             wait_live(cluster, name)
-            wait_until(partial(is_undamaged, cluster, name), f"{name} has truncated its tail")
+            wait_until(partial(is_undamaged, cluster, name), f"{name} reports no damage")
             cluster.stop(name)
         for name in cluster.nodes:
             cluster.start(name)

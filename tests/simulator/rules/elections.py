@@ -151,7 +151,8 @@ class ElectionRules:
         elif process.now - max(self._active_at, self._campaign_ends_at) > 2 * self._timeout:
             damage = process.damage[0] if process.damage else None
             is_corrupt_tail = damage and damage.last_id is None and not damage.is_read_error
-            self._require(not is_corrupt_tail, "a node without a leader truncates its corrupt tail")
+            rule = "a node without a leader truncates a corrupt tail that has no committed entry"
+            self._require(not is_corrupt_tail or self._lacks_commit(damage.before.last_id), rule)
             is_eligible = process.node_id in process.voters and self._may_vote
             is_intact = not (damage or process.has_lost_tail)
             reachable = process.voters.intersection(process.peers.values()) - {process.node_id}
