@@ -424,6 +424,73 @@ def test_commit_in_a_batch_is_refused_even_if_it_is_implicit(client, postgres, m
         assert database.work("test") == "a"
 
 
+@contextmanager
+def committing(connect):
+    with closing(connect()) as db:
+        yield db
+        db.commit()
+
+
+@pytest.fixture(params=["psycopg", "pymysql", "session"])
+def target(request):
+    """Return a database, and a `transaction` that lets the handler commit and roll back."""
+    database = request.getfixturevalue("mysql" if request.param == "pymysql" else "postgres")
+    connect = partial(psycopg.connect, database.url)
+    if request.param == "pymysql":
+        connect = partial(connect_mysql, database.url)
+    elif request.param == "session":
+        connect = orm.sessionmaker(create_engine(database))
+    return database, partial(committing, connect)
+
+
+def insert(db, message):
+    if isinstance(db, orm.Session):
+        db.add(Parcel(message=message))
+    else:
+        execute(db, insertion(message))
+
+
+def failing_once_after_rollback(action):
+    actions = [action]
+
+    def handle(entry, db):
+        insert(db, entry.message)
+        if actions:
+            db.rollback()
+            actions.pop()(db)
+            raise LookupError
+
+    return handle
+
+
+def test_handler_that_rolls_back_commits_and_raises_stops(client, target):
+    database, transaction = target
+    handle = failing_once_after_rollback(lambda db: (insert(db, "!"), db.commit()))
+    with pytest.raises(CheckpointError, match="the work of entry 1 may"):
+        catch_up(client, transaction, handle)
+    assert database.work("test") == "!"
+
+
+def test_handler_that_rolls_back_and_raises_without_a_commit_is_retried(client, target):
+    database, transaction = target
+    catch_up(client, transaction, failing_once_after_rollback(lambda db: insert(db, "!")))
+    assert database.work("test") == "ab"
+
+
+async def test_handler_that_rolls_back_and_raises_after_its_own_block_stops(node_url, postgres):
+    async def handle(_entry, db):
+        await db.rollback()
+        async with db.transaction():
+            await db.execute(insertion("!"))
+        raise LookupError
+
+    connect = partial(psycopg.AsyncConnection.connect, postgres.url)
+    async with AsyncClient(node_url) as client:
+        with pytest.raises(CheckpointError, match="the work of entry 1 may"):
+            await within_deadline(client.consume_exactly_once("block", handle, transaction=connect))
+    assert postgres.work("test") == "!"
+
+
 def test_connection_that_its_own_block_closes_is_explained(client, postgres, mysql):
     for connection in (psycopg.connect(postgres.url), connect_mysql(mysql.url)):
         with pytest.raises(connection.Error) as caught:
