@@ -299,6 +299,7 @@ def test_exactly_once_consumer_continues_with_the_checkpoint_that_its_error_advi
         with pytest.raises(OtherLogError) as raised:
             inbox.catch_up(client)
         statement = raised.value.consequence.partition(": ")[2]
-        inbox.execute(statement.replace("VALUE", advised_checkpoint(raised.value)))
+        assert f"SET checkpoint = '{advised_checkpoint(raised.value)}'" in statement
+        inbox.execute(statement)
         inbox.catch_up(client)
     assert inbox.messages == expected
