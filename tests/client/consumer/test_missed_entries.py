@@ -127,6 +127,42 @@ def test_topic_that_was_processed_and_then_dropped_may_return(world, run):
     assert run(["orders", "refunds"]) == ([], None)
 
 
+@pytest.mark.parametrize("second", [["orders"], ["orders", "taxes"]], ids=["dropped", "replaced"])
+def test_added_topic_is_checked_from_before_another_one_was_dropped(world, run, second):
+    fill(world, 2, "refunds", "orders")
+    run(["orders", "fees"])
+    fill(world, 1, "orders")
+    assert run(second) == ([3], None)
+    assert run([*second, "refunds"]) == ([], 1)
+
+
+def test_returning_topic_is_checked_from_when_it_was_dropped(world, run):
+    fill(world, 1, "refunds")
+    run(["orders", "refunds", "fees"])
+    fill(world, 1, "refunds")
+    run(["orders", "fees"])
+    fill(world, 1, "orders")
+    assert run("orders") == ([3], None)
+    assert run(["orders", "refunds"]) == ([], 2)
+
+
+def test_entry_stays_checked_after_more_changes_than_the_cluster_stores(world, run):
+    fill(world, 1, "refunds")
+    for number in range(12):
+        fill(world, 1, "orders")
+        assert run(["orders", f"trial-{number}"]) == ([number + 2], None)
+    assert run(["orders", "refunds"]) == ([], 1)
+
+
+def test_dropped_topic_may_return_after_further_changes(world, run):
+    fill(world, 3, "orders", "refunds", "fees")
+    run(["orders", "refunds", "fees"])
+    for entry_id, topics in enumerate([["orders", "fees"], ["orders", "taxes"], ["orders"]], 4):
+        fill(world, 1, "orders")
+        assert run(topics) == ([entry_id], None)
+    assert run(["orders", "refunds", "fees"]) == ([], None)
+
+
 def test_entries_before_the_start_of_the_consumer_are_not_checked(world, run):
     fill(world, 2, "refunds", "orders")
     run("orders", if_new=2)
