@@ -35,6 +35,7 @@ SPECIAL_DEFAULTS = {
     "data_dir": "required",
     "advertise_url": "from `host` and `port`",
     "peer_url": "`advertise_url`",
+    "bootstrap_quorum": "all, with failover",
     "tokens": "required, except on loopback",
 }
 """The settings that are required, or are derived from others."""

@@ -41,7 +41,6 @@ def test_secondary_exposes_only_complete_batches_at_startup(noted, shown):
 @pytest.mark.parametrize("failover", ["off", "new", "on"])
 @pytest.mark.parametrize("is_strict", [False, True])
 async def test_settings_reach_the_core(drive, failover, is_strict):
-    quorums = {"quorum": "majority", "bootstrap_quorum": "all"} if is_strict else {}
     node = await drive(
         "master",
         failover=failover,
@@ -52,7 +51,8 @@ async def test_settings_reach_the_core(drive, failover, is_strict):
         key_window=5,
         election_timeout=4.0,
         delay=0.5,
-        **quorums,
+        quorum="majority" if is_strict else "none",
+        bootstrap_quorum="all" if is_strict else "majority",
     )
     is_fixed = failover == "off"
     assert node.core.config == RaftConfig(
@@ -75,6 +75,17 @@ async def test_settings_reach_the_core(drive, failover, is_strict):
     )
 
 
+async def test_first_master_with_failover_waits_for_all_nodes_by_default(drive):
+    """Two nodes that have lost their disks would otherwise start a second log."""
+    node = await drive("master", failover="new", secondaries=("b", "c"))
+    assert node.core.config.bootstrap_requires_all
+
+
+async def test_fixed_master_does_not_wait_for_its_secondaries_by_default(drive):
+    node = await drive("master", failover="off", secondaries=("b", "c"))
+    assert not node.core.config.single_voter.bootstrap_requires_all
+
+
 async def test_each_start_draws_its_own_random_values(drive):
     """Two processes on copies of one directory must not pass for the same candidate."""
     node = await drive()
@@ -86,8 +97,9 @@ async def test_each_start_draws_its_own_random_values(drive):
 
 async def test_node_with_shared_tokens_creates_a_log_only_with_all_other_nodes(drive, tmp_path):
     """The tokens show that a cluster has run, so an unreachable node may hold its log."""
+    settings = {"failover": "new", "bootstrap_quorum": "majority", "secrets_dir": str(tmp_path)}
     for has_tokens in (False, True):
-        node = await drive("master", failover="new", secondaries=("b",), secrets_dir=str(tmp_path))
+        node = await drive("master", secondaries=("b",), **settings)
         assert node.core.config.bootstrap_requires_all == has_tokens
         (tmp_path / SHARED_TOKENS).touch()
 

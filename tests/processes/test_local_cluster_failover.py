@@ -41,6 +41,7 @@ def test_a_cluster_started_with_failover_new_has_all_its_voters():
 @pytest.mark.slow
 def test_caught_up_probe_waits_for_failover_and_then_survives_the_loss_of_a_majority(tmp_path):
     with ProcessCluster(tmp_path, failover=True) as cluster:
+        cluster.master.options += ("--bootstrap-quorum", "majority")
 
         def probe(node):
             return f"{cluster.url(node)}/readyz?caught_up=1"

@@ -144,6 +144,22 @@ def test_doctor_on_an_empty_first_node_points_to_a_survivor_behind_a_published_p
 
 
 @pytest.mark.slow
+def test_two_empty_nodes_with_default_settings_wait_for_the_third(tmp_path):
+    with ProcessCluster(tmp_path, failover=True) as cluster:
+        cluster.start(S1)
+        cluster.start(MASTER)
+        wait_until(
+            lambda: "only once all of the 3 nodes" in cluster.master.output(),
+            "the first node says that it needs the third",
+            explain=cluster.explain,
+        )
+        assert cluster.request(MASTER, "POST", "/logs", '{"message": "a"}').status_code == 503
+        cluster.start(S2)
+        cluster.wait_voting()
+        assert invoke("append", "first", "--url", cluster.url(MASTER)).exit_code == 0
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [(MASTER,), (MASTER, S1)], ids=["one", "two"])
 def test_fixed_master_without_a_log_waits_for_all_secondaries(tmp_path, lost):
     with ProcessCluster(tmp_path, master_options=["--bootstrap-quorum", "all"]) as cluster:

@@ -59,6 +59,7 @@ def test_restored_cluster_works_once_the_old_log_is_gone(tmp_path, failover, is_
 
 def test_take_over_before_the_first_membership_keeps_failover_and_the_latest_log(tmp_path):
     with ProcessCluster(tmp_path, secondaries=3, failover=True) as cluster:
+        cluster.master.options += ("--bootstrap-quorum", "majority")
         for node in (S1, S2, MASTER):  # The fourth node never starts.
             cluster.start(node)
         cluster.wait_ready(MASTER)

@@ -218,11 +218,12 @@ class Settings:
         "one that was just restored from a backup) or on (also for an existing log). Failover "
         "requires three nodes.",
     )
-    bootstrap_quorum: BootstrapQuorum = _choice_setting(
+    bootstrap_quorum: BootstrapQuorum | None = _choice_setting(
         choices=("majority", "all"),
-        default="majority",
+        default=None,
         help="How many nodes must report that they have no log before the first master creates "
-        "one: majority or all. Without failover, only all makes it wait.",
+        "one: majority or all. With failover, the default is all. A fixed master waits only if "
+        "this is set to all.",
         metavar="NODES",
     )
     election_timeout: float = _setting(

@@ -50,7 +50,7 @@ def settings(**flags):
 def test_only_the_first_node_of_a_new_cluster_creates_the_log(secret, name, options, secondaries):
     assert join(name, secret, *options).exit_code == 0
     assert settings().role == ("master" if secondaries else "secondary")
-    assert settings().bootstrap_quorum == ("all" if secondaries else "majority")
+    assert settings().bootstrap_quorum == ("all" if secondaries else None)
     assert (settings().advertise_url, settings().secondaries) == (f"https://{name}", secondaries)
     for path in (Path("cluster.secret"), *Path("node/secrets").iterdir()):
         assert path.stat().st_mode & 0o777 == 0o600, path
