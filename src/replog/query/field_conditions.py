@@ -70,7 +70,8 @@ class FieldCondition:
         value: the text of a string, or a number, `true`, `false` or `null` as it is written.
         alternatives: other values that pass too. A range has none.
         exact: those values that stand for their text. They match no string with another spelling,
-            and no `null`, but they do match the JSON number or boolean that they spell.
+            and no `null` or `NaN`. They do match the JSON number or boolean that they equal as a
+            stored string, so "100" matches 100, but the hash "1e2" does not.
     """
 
     path: str
@@ -90,8 +91,10 @@ class FieldCondition:
     @cached_property
     def numbers(self) -> frozenset[str]:
         """The plain forms of the numbers that an equality names."""
-        values = self.values if self.operator in _EQUALITY_OPERATORS else ()
-        return frozenset(filter(None, map(plain_form, values)))
+        if self.operator not in _EQUALITY_OPERATORS:
+            return frozenset()
+        forms = [*map(plain_form, self._inexact), *map(plain_form_of_string, self.exact)]
+        return frozenset(filter(None, forms))
 
     @cached_property
     def texts(self) -> frozenset[str]:
@@ -143,6 +146,10 @@ class FieldCondition:
         numbers = self.numbers
         numbers_in_strings = set(filter(None, map(plain_form_of_string, self._inexact)))
         has_null = "null" in self._inexact
+        # A number without a plain form, such as Infinity, is compared as it is written.
+        written_numbers = {text for text in texts if plain_form(text) is None}
+        if "NaN" not in self._inexact:
+            written_numbers.discard("NaN")
         period_tests = list(map(_period_test, self.periods))
 
         def is_equal(found: JsonValue) -> bool:
@@ -150,11 +157,13 @@ class FieldCondition:
                 if found is None:
                     return has_null
                 return isinstance(found, bool) and _KEYWORDS[found] in texts
-            if found in texts:
-                return True
             if isinstance(found, JsonNumber):
+                if found in numbers or found in written_numbers:
+                    return True
                 if numbers and plain_form(found) in numbers:
                     return True
+            elif found in texts:
+                return True
             elif numbers_in_strings and plain_form_of_string(found) in numbers_in_strings:
                 return True
             for is_in_period in period_tests:
