@@ -16,7 +16,9 @@ _JSON_NUMBER_PATTERN: Final = re.compile(
     r"-?(?:0|[1-9][0-9]*+)(?:\.[0-9]++)?(?:[eE][-+]?[0-9]{1,3})?"
 )
 """Three digits suffice for the exponent of any float, and bound the length of the plain form."""
-_DECIMAL_TEXT_PATTERN: Final = re.compile(r"-?[0-9.]++(?:[eE][-+][0-9]++)?")
+_AMOUNT_WITH_PLUS_PATTERN: Final = re.compile(r"\+(?:0|[1-9][0-9]*+)\.[0-9]{1,4}")
+"""Phone numbers have no decimals, as in +4930123, or more of them, as in +1.4155550100."""
+_DECIMAL_TEXT_PATTERN: Final = re.compile(r"[-+]?[0-9.]++(?:[eE][-+][0-9]++)?")
 _HUGE_EXPONENT: Final = 10**17
 """This replaces an exponent that is beyond the range of `Decimal`."""
 
@@ -34,9 +36,12 @@ def parse_number(text: str) -> Decimal | None:
 
 
 def plain_form(text: str) -> str | None:
-    """Return the shortest way to write a JSON number without an exponent. Other text has none."""
+    """Return the shortest way to write a JSON number without an exponent.
+
+    An amount such as +50.00 has a plain form too, and other text has none.
+    """
     if _JSON_NUMBER_PATTERN.fullmatch(text) is None:
-        return None
+        return plain_form(text[1:]) if _AMOUNT_WITH_PLUS_PATTERN.fullmatch(text) else None
     plain = f"{Decimal(text):f}" if "e" in text or "E" in text else text
     if "." in plain:
         plain = plain.rstrip("0").removesuffix(".")

@@ -28,6 +28,8 @@ def random_spelling(random, number):
     if exponent:
         forms = ["+d", "+04d"] if is_string else ["+d", "+04d", "d"]
         text += f"{random.choice('eE')}{exponent:{random.choice(forms)}}"
+    if is_string and plain_form(f"+{text}") and random.random() < 0.5:
+        text = f"+{text}"
     if is_string and random.random() < 0.3:
         character = random.choice(text)
         text = text.replace(character, f"\\u{ord(character):04x}")
@@ -62,6 +64,14 @@ def test_number_is_found_with_any_one_character_escaped(text):
     for position, character in enumerate(text):
         spelling = f"{text[:position]}\\u{ord(character):04X}{text[position + 1 :]}"
         assert is_selected(f'{{"n":"{spelling}"}}', plain_form(text)), spelling
+
+
+@pytest.mark.parametrize("text", ["+0.00", "+5.0", "+0.07", "+50.00", "+1200.50", "+482917.3645"])
+def test_scan_and_index_find_an_amount_with_a_plus_sign(text):
+    message = f'{{"n":"{text}"}}'
+    assert is_selected(message, f"{Decimal(text).normalize():f}")
+    [term] = search_terms(parse_conditions([f"n={text[1:]}"], is_literal=False), None)
+    assert not set().union(*token_hashes([message])).isdisjoint(term)
 
 
 def test_number_is_found_after_any_count_of_longer_numbers():

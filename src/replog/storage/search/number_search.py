@@ -74,4 +74,4 @@ def _plain_end(head: str, zeros: str) -> str:
     """Return a pattern for the rest of a number without an exponent, which starts with `head`."""
     fraction = "0*+" if "." in head else r"(?:\.0++)?"
     # "nrt" are the ends of escaped white space.
-    return rf'(?<=["\[:, nrt]{re.escape(head)}){zeros}{fraction}[\\,\]}} ]'
+    return rf'(?<=["\[:,+ nrt]{re.escape(head)}){zeros}{fraction}[\\,\]}} ]'

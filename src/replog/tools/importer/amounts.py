@@ -108,7 +108,7 @@ def respell_amount(mark: str, cell: str) -> str:
     if _USUAL_BY_MARK[mark].fullmatch(cell):
         return cell.replace(",", "") if mark == "." else cell.replace(".", "").replace(",", ".")
     if _PLAIN.fullmatch(cell) and (mark == "." or "." not in cell):
-        return cell.removeprefix("+")  # For `=`, a string with a plus sign is only text.
+        return cell.removeprefix("+")  # For `=`, a string such as "+50" is only text.
     amount = read_amount(cell, mark)
     return cell if amount is None else amount.number
 
