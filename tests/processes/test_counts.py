@@ -5,6 +5,7 @@ from collections import Counter
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from itertools import pairwise
 from random import Random
 from urllib.parse import urlencode, urljoin
 from zoneinfo import ZoneInfo
@@ -221,6 +222,27 @@ def test_search_for_a_day_finds_as_many_entries(urls, zone):
         assert search(urls[0], f"topic={zone}&where=at={start[:10]} {zone}") == number
 
 
+@pytest.mark.parametrize("zone", [*ZONES, "America/New_York"])
+def test_clock_without_a_zone_is_counted_and_found_in_the_named_zone(urls, zone):
+    half_hours = [timedelta(minutes=30 * number) for number in range(-20, 20)]
+    clocks = [day.replace(tzinfo=None) + shift for day in CLOCK_CHANGES for shift in half_hours]
+    forms = ("%FT%R", "%F %T.%f", "%F %I:%M %p", "%Y%m%dT%H%M%S")
+    texts = [clock.strftime(form) for clock in clocks for form in forms]
+    topic = f"clocks/{zone}"
+    append(urls[0], [json.dumps({"t": text}) for text in texts], topic)
+
+    def found(*conditions):
+        return search(urls[0], urlencode({"topic": topic, "where": conditions}, doseq=True))
+
+    days = count(urls, f"topic={topic}&field=t&per=day&zone={zone}")[2]
+    written = Counter(str(clock.date()) for clock in clocks for _ in forms)
+    assert {start[:10]: number for start, number in days.items()} == written
+    assert {day: found(f"t={day} {zone}") for day in written} == written
+    hours = count(urls, f"topic={topic}&field=t&per=hour&zone={zone}")[2]
+    for start, stop in pairwise(hours):
+        assert found(f"t>={start}[{zone}]", f"t<{stop}[{zone}]") == hours[start], start
+
+
 def test_limit_keeps_the_largest_groups_of_all_entries(urls):
     users = Counter(event["user"]["id"] for _, event in ENTRIES)
     largest = sorted(users.items(), key=lambda group: (-group[1], str(group[0])))[:5]
@@ -250,6 +272,7 @@ def test_pages_leave_out_later_appends_and_a_repeated_count_has_them(urls):
         ("per=days", "per"),
         ("per=day&zone=Berlin", "zone"),
         ("per=day&zone=../UTC", "zone"),
+        ("per=day&zone=CET", "zone"),
         ("field=a&zone=UTC", "zone"),
         ("per=day&limit=3", "limit"),
         ("limit=3", "limit"),

@@ -1,16 +1,18 @@
 """Ranges whose bound is a time, compared with known instants and with PostgreSQL."""
 
 import json
+import re
 from contextlib import closing
 from datetime import UTC, datetime, timedelta, timezone
 from random import Random
+from zoneinfo import ZoneInfo
 
 import psycopg
 import pytest
 
 from replog.query.condition_parser import ConditionError, parse_conditions
 from replog.query.field_conditions import time_in_seconds
-from replog.query.instants import parse_stored_time, stored_instant, time_comparator
+from replog.query.instants import Boundary, parse_stored_time, stored_instant, time_comparator
 from replog.storage.files import PosixFilesystem
 from replog.storage.search.search import SearchFilter, scan
 from tests.storage.logs import append, open_log
@@ -26,6 +28,12 @@ MIDNIGHTS = (
     "2026-02-01T01:00+01:00[Europe/Paris]", "20260201T000000Z", "2026-01-31T24:00:00Z",
     "2026-01-31T23:59:60Z", "2026-02-01 01:00 CET", "2026-01-31 19:00:00 America/New_York",
 )  # fmt: skip
+CLOCKS_WITHOUT_ZONE = ("2026-02-01T00", "2026-02-01 00:00", "2026-02-01 00:00:00,000")
+IN_NAMED_ZONES = (
+    "2026-02-01T01:00+01:00[Europe/Paris]",
+    "2026-02-01 01:00 CET",
+    "2026-01-31 19:00:00 America/New_York",
+)
 UNIX_MIDNIGHTS = ("1769904000.0", "1.769904e9", *("1769904000" + "000" * n for n in range(4)))
 
 
@@ -38,7 +46,10 @@ def holds(value, text):
 def test_all_spellings_of_an_instant_are_equal_to_the_nanosecond(value):
     # A stored date has no zone, so it is read in that of the bound.
     is_date = len(value) <= len("2026-02-01") and "-" in value
-    for bound in ("2026-02-01T00:00-05:00", *MIDNIGHTS[:7]) if is_date else MIDNIGHTS:
+    bounds = ("2026-02-01T00:00-05:00", *MIDNIGHTS[:7]) if is_date else MIDNIGHTS
+    if value in CLOCKS_WITHOUT_ZONE:
+        bounds = [bound for bound in MIDNIGHTS if bound not in IN_NAMED_ZONES]
+    for bound in bounds:
         signs = [sign for sign in (*COMPARISONS, "=") if holds(value, sign + bound)]
         assert signs == ["<=", ">=", "="], bound
     assert holds(value, "<2026-02-01T00:00:00.000000001Z")
@@ -105,6 +116,14 @@ def test_date_or_month_means_all_of_it(bound, start, stop):
             assert [sign for sign in (*COMPARISONS, "=") if holds(value, sign + bound)] == signs
 
 
+@pytest.mark.parametrize("bound", IN_NAMED_ZONES)
+def test_clock_without_a_zone_is_in_the_zone_that_the_bound_names(bound):
+    clock = bound[: len("2026-02-01 00:00")]
+    for value in (clock, f"{clock}:00.000", f"{clock} INFO started"):
+        assert [sign for sign in COMPARISONS if holds(value, sign + bound)] == ["<=", ">="]
+    assert not holds("2026-02-01 00:00", f"={bound}")
+
+
 def test_last_day_of_the_calendar_can_be_a_bound():
     assert holds("9999-12-31T23:59:59Z", "<=9999-12-31")
     assert holds("9999-12-31", "=9999-12 Europe/Berlin")
@@ -141,16 +160,17 @@ def test_stored_time_tells_whether_its_zone_is_known(clock, has_offset, rest):
     assert (time.has_offset, time.rest) == (has_offset, rest)
 
 
-def test_fast_comparison_agrees_with_the_parser_on_mistyped_times():
+@pytest.mark.parametrize("zone", [UTC, ZoneInfo("America/New_York")], ids=str)
+def test_fast_comparison_agrees_with_the_parser_on_mistyped_times(zone):
     random = Random(0)
     for text in random.choices([*MIDNIGHTS, *STORED_TIMES], k=10_000):
         cut, typo = random.randint(0, len(text)), random.choice([*"0169-+:., TWZ", ""])
         mistyped = text[:cut] + typo + text[cut + random.randrange(4) :]
-        if (instant := stored_instant(mistyped)) is None:
-            assert time_comparator(0)(mistyped) is None, mistyped
+        if (instant := stored_instant(mistyped, zone)) is None:
+            assert time_comparator(Boundary(0, 0, zone))(mistyped) is None, mistyped
         else:
-            assert time_comparator(instant)(mistyped) == 0, mistyped
-            assert time_comparator(instant - 10**18)(mistyped) > 0, mistyped
+            assert time_comparator(Boundary(instant, 0, zone))(mistyped) == 0, mistyped
+            assert time_comparator(Boundary(instant - 10**18, 0, zone))(mistyped) > 0, mistyped
 
 
 def random_time(random):
@@ -169,6 +189,15 @@ def random_spelling(random):
     return random.choice([text, *shortened, f"{time:%F %T %z}", f"{time:%Y%m%dT%H%M%S%z}"])
 
 
+def has_zone(text):
+    return re.search(r"(?:[A-Za-z]|[-+][\d:]{2,5})$", text) is not None
+
+
+def zone_name(text):
+    last_word = text.split()[-1]
+    return last_word if last_word[0].isalpha() else "UTC"
+
+
 @pytest.mark.slow
 def test_random_ranges_find_the_same_events_as_timestamptz(tmp_path):
     random = Random(0)
@@ -181,16 +210,18 @@ def test_random_ranges_find_the_same_events_as_timestamptz(tmp_path):
         closing(open_log(PosixFilesystem(), directory=str(tmp_path))) as log,
     ):
         append(log, *(json.dumps({"at": value}) for value in [*texts, *numbers]))
-        database.execute("CREATE TABLE events (id serial, at timestamptz)")
-        rows = [[value] for value in [*texts, *times]]
-        database.cursor().executemany("INSERT INTO events (at) VALUES (%s)", rows)
+        database.execute("CREATE TABLE events (id serial, at timestamptz, clock timestamp)")
+        rows = [[text, None if has_zone(text) else text] for text in texts]
+        rows += [[time, None] for time in times]
+        database.cursor().executemany("INSERT INTO events (at, clock) VALUES (%s, %s)", rows)
         counts = set()
         for _ in range(200):
             signs = random.sample([*COMPARISONS], random.randint(1, 2))
             bounds = {sign: random_spelling(random) for sign in signs}
-            test = " AND ".join(f"at {sign} %s" for sign in bounds)
+            test = " AND ".join(f"coalesce(clock AT TIME ZONE %s, at) {sign} %s" for sign in bounds)
+            arguments = [value for bound in bounds.values() for value in (zone_name(bound), bound)]
             query = f"SELECT id FROM events WHERE {test} ORDER BY id"
-            expected = [id_ for (id_,) in database.execute(query, [*bounds.values()])]
+            expected = [id_ for (id_,) in database.execute(query, arguments)]
             where = [f"at{sign}{bound}" for sign, bound in bounds.items()]
             wanted = SearchFilter(where=parse_conditions(where, is_literal=False))
             assert [*scan(log.segment_set, 1, len(rows), wanted)[0].ids] == expected, where

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from datetime import UTC, tzinfo
 from decimal import Decimal
 from functools import cached_property
 from operator import ge, gt, le, lt
@@ -146,8 +147,8 @@ class FieldCondition:
         numbers = self.numbers
         numbers_in_strings = set(filter(None, map(plain_form_of_string, self._inexact)))
         has_null = "null" in self._inexact
-        # A number without a plain form, such as Infinity, is compared as it is written.
-        written_numbers = {text for text in texts if plain_form(text) is None}
+        # A number without a plain form, such as Infinity, can only be compared as it is written.
+        written_numbers = {text for text in texts if plain_form(text) is None} | numbers
         if "NaN" not in self._inexact:
             written_numbers.discard("NaN")
         period_tests = list(map(_period_test, self.periods))
@@ -157,13 +158,12 @@ class FieldCondition:
                 if found is None:
                     return has_null
                 return isinstance(found, bool) and _KEYWORDS[found] in texts
-            if isinstance(found, JsonNumber):
-                if found in numbers or found in written_numbers:
-                    return True
+            is_number = isinstance(found, JsonNumber)
+            if found in (written_numbers if is_number else texts):
+                return True
+            if is_number:
                 if numbers and plain_form(found) in numbers:
                     return True
-            elif found in texts:
-                return True
             elif numbers_in_strings and plain_form_of_string(found) in numbers_in_strings:
                 return True
             for is_in_period in period_tests:
@@ -256,11 +256,12 @@ def _period_test(period: Period) -> Callable[[JsonValue], bool]:
     has_not_ended = _time_test(lt, period.stop)
     first_s = period.start.instant // SECOND
     last_s = (period.stop.instant - 1) // SECOND
+    zone = period.start.zone
 
     def is_in_period(found: JsonValue) -> bool:
         # Most times with a clock are not near either end, and are then parsed only once.
         if isinstance(found, str) and len(found) > DATE_CHARS_MAX:
-            time_s = time_in_seconds(found)
+            time_s = time_in_seconds(found, zone)
             if time_s not in (first_s, last_s):
                 return time_s is not None and first_s < time_s < last_s
         return has_started(found) and has_not_ended(found)
@@ -271,7 +272,7 @@ def _period_test(period: Period) -> Callable[[JsonValue], bool]:
 def _time_test(
     compare: Callable[[float | Decimal, float | Decimal], bool], boundary: Boundary
 ) -> Callable[[JsonValue], bool]:
-    compare_time = time_comparator(boundary.instant, boundary.offset)
+    compare_time = time_comparator(boundary)
     unix_bounds = to_unix_times(boundary.instant)
 
     def test(found: JsonValue) -> bool:
@@ -288,10 +289,13 @@ def _time_test(
     return test
 
 
-def time_in_seconds(text: str) -> float | None:
-    """Return the time that a range reads in `text`, in seconds and rounded down, or None."""
+def time_in_seconds(text: str, zone: tzinfo = UTC) -> float | None:
+    """Return the time that a range reads in `text`, in seconds and rounded down, or None.
+
+    A date or a clock without a zone is in `zone`.
+    """
     may_be_date = "-" in text or "T" in text
-    if may_be_date and (time_s := stored_time_s(text)) is not None:
+    if may_be_date and (time_s := stored_time_s(text, zone)) is not None:
         return time_s
     if (number := parse_number(text)) is None or (decimals := _unix_decimals(number)) is None:
         return None

@@ -19,7 +19,6 @@ from operator import itemgetter
 from typing import Final, TypeAlias, cast
 
 from replog.query.field_conditions import JsonNumber, time_in_seconds
-from replog.query.instants import DATE_CHARS_MAX
 from replog.query.numbers import plain_form, plain_form_of_string
 
 GROUPS_MAX: Final = 100_000
@@ -50,7 +49,7 @@ class Grouping:
     Attributes:
         path: a JSON field, or None for the entry's metadata.
         per: one of `METADATA_NAMES` or `INTERVALS`, or None for the values at `path`.
-        zone: the time zone of the intervals.
+        zone: the time zone of the intervals, and of the times at `path` that have none.
     """
 
     path: str | None = None
@@ -84,11 +83,7 @@ class Grouping:
     def _time_of(self, value: object) -> float | None:
         if not isinstance(value, str):
             return time_in_seconds(str(value)) if isinstance(value, int) else None
-        time_s = time_in_seconds(value)
-        if time_s is None or len(value) > DATE_CHARS_MAX or "-" not in value:
-            return time_s
-        midnight = datetime.fromtimestamp(time_s, UTC)  # A date has no zone of its own.
-        return midnight.replace(tzinfo=self.zone).timestamp()
+        return time_in_seconds(value, self.zone)
 
     def _count_times(self, times: Sequence[float], keys: Counter[GroupKey | None]) -> None:
         """Add the sorted `times` to `keys`. A run within one interval needs only two lookups."""

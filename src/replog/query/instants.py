@@ -11,12 +11,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from datetime import date, datetime, timedelta
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from replog.query.zones import AMBIGUOUS_ABBREVIATIONS, zone_offset_s
+from replog.query.zones import AMBIGUOUS_ABBREVIATIONS, zone_of_time, zone_offset_s
 
 _FRACTION_DIGITS: Final = 18
 SECOND: Final[int] = 10**_FRACTION_DIGITS
@@ -112,10 +113,17 @@ def parse_instant(text: str) -> int | None:
 
 
 class Boundary(NamedTuple):
-    """An instant, and the offset from UTC in which it was given, in the same unit."""
+    """An instant, and how it reads the stored times that have no zone.
+
+    Attributes:
+        offset: the offset from UTC in which the instant was given, in the same unit. It applies
+            only to stored dates, because programs compare their clocks in UTC with any offset.
+        zone: the zone that was named with the instant. It applies to stored dates and clocks.
+    """
 
     instant: int
     offset: int = 0
+    zone: tzinfo = UTC
 
 
 class Period(NamedTuple):
@@ -131,31 +139,41 @@ def parse_period(text: str) -> Period | None:
     The name of a known zone can follow. Without a zone, the text is in UTC.
     """
     if match := _CALENDAR_PERIOD.fullmatch(text):
-        year, month, day, zone = match.groups()
-        return calendar_period(int(year), int(month), int(day) if day else None, zone or "UTC")
+        return _calendar_period_of(match, UTC)
     if match := _ISO_TIME.fullmatch(text):
         parts = match.groups("")
         instant = _to_instant(parts)
         clock = _to_instant((*parts[:_ZONE_PART], "", "", "", "", ""))
         if instant is None or clock is None:
             return None
-        return instant_period(instant, clock - instant)
+        zone = zone_of_time(text.partition("[")[2].removesuffix("]"))
+        if zone is None:
+            return instant_period(instant, offset=clock - instant)
+        return instant_period(instant, zone=zone)
     time = parse_stored_time(text)
     if time is None or not _ZONE_NAME.fullmatch(time.rest):
         return None
-    if (offset_s := named_offset_s(time)) is None:
+    if (zone := named_zone(time)) is None:
         return None
-    return instant_period(time.instant - offset_s * SECOND, offset_s * SECOND)
+    return instant_period(_in_zone(time.instant, zone), zone=zone)
 
 
-def instant_period(instant: int, offset: int = 0) -> Period:
-    return Period(Boundary(instant, offset), Boundary(instant + 1, offset))
+def instant_period(instant: int, *, offset: int = 0, zone: tzinfo = UTC) -> Period:
+    return Period(Boundary(instant, offset, zone), Boundary(instant + 1, offset, zone))
+
+
+def _calendar_period_of(match: re.Match[str], default_zone: tzinfo) -> Period | None:
+    """Convert a match of `_CALENDAR_PERIOD`."""
+    year, month, day, name = match.groups()
+    if (zone := default_zone if name is None else zone_of_time(name)) is None:
+        return None
+    return calendar_period(int(year), int(month), int(day) if day else None, zone)
 
 
 def calendar_period(
-    year: int, month: int | None = None, day: int | None = None, zone: str = "UTC"
+    year: int, month: int | None = None, day: int | None = None, zone: tzinfo = UTC
 ) -> Period | None:
-    """Return all of a year, a month or a day, or None if it or the zone does not exist."""
+    """Return all of a year, a month or a day, or None if it does not exist."""
     try:
         first = date(year, 1 if month is None else month, 1 if day is None else day)
     except ValueError:
@@ -169,14 +187,16 @@ def calendar_period(
     boundaries = []
     for ordinal in (first.toordinal(), last.toordinal() + 1):
         midnight = (ordinal - _EPOCH.toordinal()) * _DAY_S * SECOND
-        if (offset_s := zone_offset_s(zone, _to_clock(midnight))) is None:
-            return None
-        boundaries.append(Boundary(midnight - offset_s * SECOND, offset_s * SECOND))
+        boundaries.append(Boundary(_in_zone(midnight, zone), zone=zone))
     return Period(*boundaries)
 
 
-def _to_clock(instant: int) -> datetime:
-    return _EPOCH + timedelta(seconds=min(instant // SECOND, _LAST_S))
+def _in_zone(instant: int, zone: tzinfo) -> int:
+    """Return the instant at which a clock in `zone` shows what one in UTC shows at `instant`."""
+    if zone is UTC:
+        return instant
+    clock = _EPOCH + timedelta(seconds=min(instant // SECOND, _LAST_S))
+    return instant - zone_offset_s(zone, clock) * SECOND
 
 
 def is_only_time(text: str) -> bool:
@@ -186,28 +206,31 @@ def is_only_time(text: str) -> bool:
     return _ONLY_ZONE.fullmatch(text[match.end() :].strip()) is not None
 
 
-def stored_instant(text: str) -> int | None:
-    """Return the instant of a stored time, which is in UTC unless it names a zone.
+def stored_instant(text: str, zone: tzinfo = UTC) -> int | None:
+    """Return the instant of a stored time, which is in `zone` unless it has its own.
 
     A time in an ambiguous or unknown zone has none. As UTC, it could be wrong by half a day.
     """
     if (time := parse_stored_time(text)) is None:
-        period = parse_period(text) if _CALENDAR_PERIOD.fullmatch(text) else None
+        match = _CALENDAR_PERIOD.fullmatch(text)
+        period = _calendar_period_of(match, zone) if match else None
         return period.start.instant if period and period.start else None
-    if time.has_offset or not time.rest:
+    if time.has_offset:
         return time.instant
-    if (offset_s := named_offset_s(time)) is not None:
-        return time.instant - offset_s * SECOND
+    if (own_zone := named_zone(time)) is not None:
+        return _in_zone(time.instant, own_zone)
     name = _zone_name(time.rest)
     is_unknown_zone = name is not None and _ONLY_ZONE.fullmatch(time.rest) is not None
-    return None if is_unknown_zone or name in AMBIGUOUS_ABBREVIATIONS else time.instant
+    if is_unknown_zone or name in AMBIGUOUS_ABBREVIATIONS:
+        return None
+    return _in_zone(time.instant, zone)
 
 
-def named_offset_s(time: StoredTime) -> int | None:
-    """Return the offset of the zone that follows a clock without one, if that zone is known."""
+def named_zone(time: StoredTime) -> tzinfo | None:
+    """Return the zone that follows a clock without one, if that zone is known."""
     if time.has_offset or (name := _zone_name(time.rest)) is None:
         return None
-    return zone_offset_s(name, _to_clock(time.instant))
+    return zone_of_time(name)
 
 
 def _zone_name(rest: str) -> str | None:
@@ -268,42 +291,60 @@ def to_unix_times(instant: int) -> dict[int, Decimal]:
     }
 
 
-def stored_time_s(text: str) -> float | None:
+def stored_time_s(text: str, zone: tzinfo = UTC) -> float | None:
     """Return `stored_instant` in seconds, rounded down. This is much faster."""
     match = _CLOCK_AND_ZONE.fullmatch(text)
-    if match and (epoch := _epoch_in(match[2])):
+    if match and (suffix := _read_suffix(match[2])):
         try:
-            return (_parse_clock(match[1]) - epoch).total_seconds()
+            clock = _parse_clock(match[1])
         except ValueError:  # It may be a leap second.
             pass
-    return None if (instant := stored_instant(text)) is None else instant // SECOND
+        else:
+            time_s = (clock - suffix.epoch).total_seconds()
+            return time_s if zone is UTC or suffix.is_zone else time_s - zone_offset_s(zone, clock)
+    return None if (instant := stored_instant(text, zone)) is None else instant // SECOND
+
+
+@dataclass(frozen=True, slots=True)
+class _ClockSuffix:
+    """The meaning of the text after a clock.
+
+    Attributes:
+        epoch: what the clock showed at the instant 0. It is in UTC unless `is_zone` is true.
+    """
+
+    epoch: datetime
+    is_zone: bool
 
 
 @lru_cache(maxsize=256)
-def _epoch_in(zone: str) -> datetime | None:
-    """Return what a clock in `zone` showed at the instant 0, or None if its offset is not fixed.
+def _read_suffix(suffix: str) -> _ClockSuffix | None:
+    """Return None if the whole time has to be parsed, as with AM, PM or a changing offset."""
+    if "/" in suffix or _TWELVE_HOUR_SUFFIX.match(suffix):
+        return None
+    text = f"{_EPOCH}{suffix}"
+    time = parse_stored_time(text)
+    start = stored_instant(text)
+    if time is None or start is None:
+        return None
+    is_zone = time.has_offset or named_zone(time) is not None
+    return _ClockSuffix(_EPOCH - timedelta(seconds=start // SECOND), is_zone)
 
-    The caller then has to parse the whole text, as it does if `zone` has AM or PM.
+
+def time_comparator(boundary: Boundary) -> Callable[[str], float | None]:
+    """Return a function that compares a stored time with `boundary` exactly.
+
+    Its result is negative, zero or positive, or None if the text is no time.
     """
-    is_fixed = "/" not in zone and not _TWELVE_HOUR_SUFFIX.match(zone)
-    start = stored_instant(f"{_EPOCH}{zone}") if is_fixed else None
-    return None if start is None else _EPOCH - timedelta(seconds=start // SECOND)
-
-
-def time_comparator(instant: int, offset: int = 0) -> Callable[[str], float | None]:
-    """Return a function that compares a stored time with `instant` exactly.
-
-    Its result is negative, zero or positive, or None if the text is no time. A date without a
-    clock has no zone, so it starts at midnight in `offset`.
-    """
+    instant, offset, zone = boundary
     bound_s = float(instant // SECOND)
 
     @lru_cache(maxsize=64)  # Many entries can have the bound's date.
     def break_tie(text: str) -> int | None:
-        return None if (other := stored_instant(text)) is None else other - instant
+        return None if (other := stored_instant(text, zone)) is None else other - instant
 
     def compare(text: str) -> float | None:
-        if (time_s := stored_time_s(text)) is None:
+        if (time_s := stored_time_s(text, zone)) is None:
             return None
         if offset and len(text) <= DATE_CHARS_MAX:
             return int(time_s) * SECOND - offset - instant

@@ -6,7 +6,7 @@ abbreviations in `zones.js`, which a test compares with this module.
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from typing import Final
 from zoneinfo import ZoneInfo
@@ -22,6 +22,12 @@ OFFSETS_S: Final = {
     for hours, names in _ABBREVIATIONS_BY_OFFSET_H.items()
     for name in names.split()
 }
+_FIXED_ZONES: Final = {
+    name: timezone(timedelta(seconds=offset_s)) if offset_s else UTC
+    for name, offset_s in OFFSETS_S.items()
+}
+_ABBREVIATIONS_WITH_SUMMER_TIME: Final = frozenset({"CET", "EET", "WET"})
+"""The system's table gives these a summer time, which they do not have after a clock."""
 
 AMBIGUOUS_ABBREVIATIONS: Final = frozenset(
     {"ADT", "AMT", "AST", "CST", "CT", "ECT", "ET", "GST", "IST", "MT", "PT", "SST"}
@@ -32,18 +38,23 @@ _NAME_CHARS_MAX: Final = 64
 """The names come from messages, so this bounds the memory of their cache."""
 
 
-def zone_offset_s(name: str, clock: datetime) -> int | None:
-    """Return the offset of `CET` or `Europe/Berlin` at a local time, or None if it is not known."""
-    if "/" not in name:
-        return OFFSETS_S.get(name)
-    zone = find_zone(name)
-    offset = None if zone is None else zone.utcoffset(clock)
-    return None if offset is None else offset // timedelta(seconds=1)
+def zone_of_time(name: str) -> tzinfo | None:
+    """Return the zone that `CET` or `Europe/Berlin` means after a time, if it is known."""
+    return find_zone(name) if "/" in name else _FIXED_ZONES.get(name)
+
+
+def zone_offset_s(zone: tzinfo, clock: datetime) -> int:
+    """Return the offset at a local time. During a clock change, it is the one from before."""
+    offset = zone.utcoffset(clock)
+    assert offset is not None, zone
+    return int(offset.total_seconds())
 
 
 def find_zone(name: str) -> ZoneInfo | None:
     """Return the zone with a name such as `Europe/Berlin`, or None if it is not known."""
-    return _load_zone(name) if len(name) <= _NAME_CHARS_MAX else None
+    if len(name) > _NAME_CHARS_MAX or name in _ABBREVIATIONS_WITH_SUMMER_TIME:
+        return None
+    return _load_zone(name)
 
 
 @lru_cache(maxsize=1024)  # Looking for a zone that does not exist is slow.

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, islice
 from typing import Final
 
-from replog.query.instants import named_offset_s
+from replog.query.instants import named_zone
 from replog.tools.importer.columns import ORIGINAL
 from replog.tools.importer.dates import lacks_year
 from replog.tools.importer.fields import decode_fields, find_field, walk_fields
@@ -125,7 +125,7 @@ class TimeFieldCheck:
             if name in self._seen_names or len(self._seen_names) == _TIME_FIELDS_MAX:
                 continue
             time = parse_range_time(json.loads(match[1]).strip())
-            if time is None or named_offset_s(time) is None:
+            if time is None or named_zone(time) is None:
                 self._seen_names.add(name)
                 self._add_time(record, match[1], is_readable=time is not None)
 

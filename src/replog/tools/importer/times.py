@@ -19,9 +19,9 @@ from replog.query.instants import (
     SECOND,
     UNIX_DECIMALS_BY_DIGITS,
     StoredTime,
-    named_offset_s,
     parse_stored_time,
 )
+from replog.query.zones import OFFSETS_S
 from replog.tools.importer.dates import (
     DateReader,
     lacks_year,
@@ -293,7 +293,7 @@ class TimeParser:
             with suppress(ValueError):
                 zone = _load_zone(name)
         if zone is None:
-            return self._find_offset_without_zone(time, name)
+            return self._find_offset_without_zone(name)
         readings = _read_in_zone(time, zone)
         actual = readings[0].tzname()
         if not name:
@@ -322,7 +322,7 @@ class TimeParser:
             self.has_shifted = True
         return int(offset.total_seconds()) * SECOND
 
-    def _find_offset_without_zone(self, time: StoredTime, name: str) -> int:
+    def _find_offset_without_zone(self, name: str) -> int:
         if not name:
             if self._is_named_utc:
                 return 0
@@ -330,10 +330,7 @@ class TimeParser:
                 "it has no offset; add --time-zone with the zone of the times, such as "
                 "Europe/Berlin or UTC"
             )
-        is_abbreviation = _ABBREVIATION.fullmatch(name) is not None
-        named_time = StoredTime(time.instant, time.has_offset, name)
-        offset_s = named_offset_s(named_time) if is_abbreviation else None
-        if offset_s is None:
+        if (offset_s := OFFSETS_S.get(name)) is None:
             raise ValueError(
                 f"{name!r} is not an offset; if it names a zone, add --time-zone with that zone's "
                 "full name, such as America/Los_Angeles"
