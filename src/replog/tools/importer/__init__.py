@@ -22,6 +22,7 @@ dates          reads dates such as 24/03/2026
 months         the names of the months in several languages
 sql_clients    recognises the layouts and escapes of psql, mysql, sqlite3 and sqlcmd
 searchability  finds envelopes, and times that a range misses or misreads
+json_amounts   finds the formatted amounts in JSON
 fields         finds the fields of a record
 topics         the template of `--topic`
 timestamps     adds the `@timestamp` of `--time`

@@ -92,10 +92,16 @@ def _classify(shape: bytes) -> _Shape:
 
 
 def _to_shapes(cells: Sequence[str]) -> list[bytes]:
-    """A leading zero stays, because 0.125 has no thousands. A source cannot contain a NUL."""
-    joined = ("\0" + "\0".join(cells)).encode()
+    """A leading zero stays, because 0.125 has no thousands. No cell may contain a NUL."""
+    joined = ("\0" + "\0".join(cells)).encode(errors="replace")
     marked = joined.replace(b"\x000", b"\0\xff").replace(b"\0-0", b"\0-\xff")
     return marked.translate(_TO_SHAPE).split(b"\0")[1:]
+
+
+def amount_kinds(cells: Sequence[str]) -> list[CellKind]:
+    shapes = _to_shapes(cells)
+    kinds = {shape: _classify(shape).kind for shape in filter(_MAY_BE_VALUE.match, set(shapes))}
+    return [kinds.get(shape, CellKind.TEXT) for shape in shapes]
 
 
 class ColumnSurvey:

@@ -64,6 +64,10 @@ class RowEncoder:
         self._dates = {name: list(column.dates) for name, column in columns.items()}
         self._notations = _choose_notations(columns, self.date_readers, delimiter, options)
 
+    @property
+    def has_json(self) -> bool:
+        return bool(self._nested)
+
     def confirms(self, guess: RowEncoder) -> bool:
         """Return whether an encoder that has seen only the first rows gives the same results."""
         has_same_columns = (self._names, self._nested) == (guess._names, guess._nested)
@@ -176,7 +180,8 @@ def _choose_notations(
 ) -> dict[str, str]:
     """Return `_DATES` or the decimal mark for each column that has to be respelled."""
     for name in options.text:
-        if name not in columns:
+        is_in_json = any(name.startswith(f"{key}.") for key in columns if columns[key].is_nested)
+        if name not in columns and not is_in_json:
             known = ", ".join(columns)[:200]
             raise ValueError(f"the table has no column {name!r} for --text; it has {known}")
     kept = set(options.text)

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from replog.tools.importer.csv_records import CsvRecords, WrongGuessError
+from replog.tools.importer.json_amounts import JsonAmountCheck
 from replog.tools.importer.json_records import JsonRecords, compact_json, record_error
 from replog.tools.importer.options import FileFormat, ImportOptions
 from replog.tools.importer.records import RecordBatch, RecordError, SourceRecord, split_into_batches
@@ -81,7 +82,11 @@ class EntryReader:
         times = TimeFieldCheck(source, options.text)
         envelopes = EnvelopeCheck(source, can_split=options.split is None)
         is_json = isinstance(self._records, JsonRecords)
+        amounts = JsonAmountCheck(source, options.text)
+        has_json = is_json or (self._table is not None and self._table.encoder.has_json)
         for batch in self._records:
+            if has_json:
+                amounts.add(batch)
             if is_json:
                 envelopes.add(batch)
             if timestamper is None:
@@ -93,6 +98,7 @@ class EntryReader:
             yield batch, EntryBatch(self._render_topics(batch), messages)
         envelopes.finish()
         times.finish(self._records)
+        amounts.finish(self._records)
         if timestamper is not None:
             timestamper.finish()
 
