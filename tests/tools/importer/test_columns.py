@@ -51,6 +51,11 @@ def column(read):
         (",50", "0.50"),
         ("5.50 ZAR", "5.50"),
         (" 950.00 ", "950.00"),
+        ("$ -", "0"),
+        (" $-   ", "0"),
+        ("-   €", "0"),
+        ("CHF \u2013", "0"),
+        ("R$ -", "0"),
     ],
 )
 def test_formatted_amount_among_numbers_becomes_a_plain_decimal(column, cell, number):
@@ -226,6 +231,14 @@ def test_amounts_in_an_unknown_currency_are_refused_if_they_are_named_amounts(co
     with pytest.raises(InputError, match=r"'12\.50 PHP' on line 2"):
         column(cells, "Amount")
     assert column(cells) == cells
+
+
+def test_dash_of_the_accounting_format_is_zero_but_a_bare_dash_is_not(column):
+    assert column([" $1,200.00 ", *[" $ -   "] * 9, "-"]) == ["1200.00", *["0"] * 9, "-"]
+    assert column([" 1,200.00 ", " -   ", " - "]) == ["1200.00", "0", " - "]
+    assert column(["$ -", "$ -"]) == ["0", "0"]
+    for cells in (["open", "closed", "$ -", " -   "], ["5", "7", "-%"]):
+        assert column(cells) == cells
 
 
 def test_last_cell_of_a_long_file_decides_the_decimal_mark(column):

@@ -27,6 +27,11 @@ _AMOUNTS_BY_MARK: Final = {
     mark: re.compile(_AMOUNT % {"currency": _CURRENCY, "group": group, "mark": mark}, re.VERBOSE)
     for mark, group in {".": ",", ",": r"\."}.items()
 }
+_DASH: Final = r"[-\u2013\u2014]"
+ACCOUNTING_ZERO: Final = re.compile(
+    rf"(?!.*%)\s*(?:({_CURRENCY})\s*{_DASH}|{_DASH}\s*({_CURRENCY}))\s*| -   "
+)
+"""Excel shows zero as a dash with a currency or with this padding. Any other dash may be null."""
 _FROM_FULL_WIDTH: Final = {code + 0xFEE0: code for code in b"0123456789.,+-"} | {0xFFE5: ord("¥")}
 AMOUNT_NAME: Final = re.compile(
     r"(?:amount|price|balance|debit|credit|betrag|montant|importe|bedrag)\W*$", re.IGNORECASE
@@ -92,7 +97,8 @@ def read_amount(cell: str, mark: str) -> Amount | None:
     if not cell.isascii():
         cell = cell.translate(_FROM_FULL_WIDTH)
     if (match := _AMOUNTS_BY_MARK[mark].fullmatch(cell.strip())) is None:
-        return None
+        zero = ACCOUNTING_ZERO.fullmatch(cell)
+        return None if zero is None else Amount("0", zero[1] or zero[2] or "")
     first_sign, before, second_sign, whole, fraction, exponent, after, last_sign = match.groups("")
     signs = first_sign + second_sign + last_sign
     if signs not in {"", "+", "-", "\u2212", "()"} or (before and after):
@@ -114,7 +120,7 @@ def respell_amount(mark: str, cell: str) -> str:
 
 
 def classify_amount(cell: str) -> tuple[CellKind, str]:
-    """Return the kind and the currency of a cell that has a digit."""
+    """Return the kind and the currency of a cell that has a digit or is a zero."""
     point = read_amount(cell, ".")
     comma = read_amount(cell, ",")
     if plain := _PLAIN.fullmatch(cell):

@@ -14,7 +14,13 @@ from functools import lru_cache
 from itertools import compress, islice
 from typing import Final, NamedTuple
 
-from replog.tools.importer.amounts import AMOUNT_NAME, AmountSurvey, CellKind, classify_amount
+from replog.tools.importer.amounts import (
+    ACCOUNTING_ZERO,
+    AMOUNT_NAME,
+    AmountSurvey,
+    CellKind,
+    classify_amount,
+)
 from replog.tools.importer.dates import ISO_DATE, WrittenDate, read_date, split_date
 from replog.tools.importer.json_records import compact_json
 
@@ -34,6 +40,7 @@ _MAY_BE_VALUE: Final = re.compile(
     re.VERBOSE,
 )
 """Rules out the texts that have too many shapes to classify one by one."""
+_MAY_BE_ZERO: Final = re.compile(rb"[^09]{1,24}")
 _MAY_BE_NULL: Final = re.compile(rb"\s*[-<>()\[\]\\/#A-Za-z]{0,9}\s*")
 _MAY_BE_JSON: Final = re.compile(rb"\s*[{\[]")
 _CLOCK: Final = re.compile(r" [0-9][0-9]?:[0-9:.]+")
@@ -98,9 +105,16 @@ def _to_shapes(cells: Sequence[str]) -> list[bytes]:
     return marked.translate(_TO_SHAPE).split(b"\0")[1:]
 
 
+def _select_values(shapes: set[bytes]) -> set[bytes]:
+    """Return the shapes that may be an amount or a date."""
+    values = set(filter(_MAY_BE_VALUE.match, shapes))
+    dashes = filter(_MAY_BE_ZERO.fullmatch, shapes - values)
+    return values | {shape for shape in dashes if ACCOUNTING_ZERO.fullmatch(shape.decode())}
+
+
 def amount_kinds(cells: Sequence[str]) -> list[CellKind]:
     shapes = _to_shapes(cells)
-    kinds = {shape: _classify(shape).kind for shape in filter(_MAY_BE_VALUE.match, set(shapes))}
+    kinds = {shape: _classify(shape).kind for shape in _select_values(set(shapes))}
     return [kinds.get(shape, CellKind.TEXT) for shape in shapes]
 
 
@@ -135,7 +149,7 @@ class ColumnSurvey:
         counts = Counter(shapes)
         texts = self._tally(lines, cells, shapes, set(counts))
         self._variety += len(texts)
-        values = set(filter(_MAY_BE_VALUE.match, texts))
+        values = _select_values(texts)
         if len(values) < len(texts):
             self.amounts.examples.setdefault(CellKind.TEXT, "")
         date_shapes = set()
