@@ -174,6 +174,41 @@ def test_day_numbers_of_a_spreadsheet_are_refused_under_the_name_of_a_date(colum
     assert column(cells, name, text=(name,)) == cells
 
 
+@pytest.mark.parametrize(
+    ("cells", "first"),
+    [
+        (["10-SET-01", "11-SET-02"], "2001-09-10"),
+        (["10-set-01", "12-out-05"], "2001-09-10"),
+        (["10-MAR-01", "10-DEC-01"], "2001-03-10"),
+        (["10/GEN/2001"], "2001-01-10"),
+    ],
+)
+def test_code_or_date_is_refused_unless_a_name_or_an_option_decides(column, cells, first):
+    with pytest.raises(InputError, match=r"code.*--time-format '%d.%b.%[yY]'.*--text Item"):
+        column(cells, "Item")
+    assert column(cells, "Item", text=("Item",)) == cells
+    assert column(cells, "Item", time_format="%d-%b-%y")[0] == first
+    assert column(cells, "Item", time="Item")[0] == first
+    for name in ("HIREDATE", "Posted on", "created_at", "Data"):
+        assert column(cells, name)[0] == first
+    for name in ("SKU", "Part no"):
+        assert column(cells, name) == cells
+
+
+@pytest.mark.parametrize(
+    "others",
+    [
+        ["10-OTT-01", "10-NOV-01"],
+        ["11-SET-01 14:42"],
+        ["2001-09-11"],
+        ["11-Sep-01"],
+        ["11 set 2001"],
+    ],
+)
+def test_other_cells_show_that_a_possible_code_is_a_date(column, others):
+    assert column(["10-SET-01", *others])[0] == "2001-09-10"
+
+
 def test_column_takes_the_order_of_day_and_month_from_another_one(read):
     [message] = read("booked,valued\n24/03/2026,01/04/2026\n")
     assert json.loads(message)["valued"] == "2026-04-01"

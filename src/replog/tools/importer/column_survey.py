@@ -45,7 +45,8 @@ _MAY_BE_NULL: Final = re.compile(rb"\s*[-<>()\[\]\\/#A-Za-z]{0,9}\s*")
 _MAY_BE_JSON: Final = re.compile(rb"\s*[{\[]")
 _CLOCK: Final = re.compile(r" [0-9][0-9]?:[0-9:.]+")
 _CODE_NAME: Final = re.compile(
-    r"(?:version|release|build|code|zip|phone|fax|(?<![a-z])(?:id|no|nr|tel))\W*$", re.IGNORECASE
+    r"(?:version|release|build|code|sku|zip|phone|fax|(?<![a-z])(?:id|no|nr|tel))\W*$",
+    re.IGNORECASE,
 )
 """Such a column's `1.2.2000` is no date, and its `555 123` is no amount."""
 _DATE_NAME: Final = re.compile(r"(?:(?<![a-z])date|datum|fecha)\W*$", re.IGNORECASE)
@@ -55,6 +56,13 @@ _TIME_NAME: Final = re.compile(
     re.IGNORECASE,
 )
 """Such a column's `46105` is no quantity, unlike that of `Sales to date`."""
+_POSSIBLE_TIME_NAME: Final = re.compile(
+    r"date|dato|datum|fecha|time|day|^data\b|created|updated|posted|[ _](?:at|on|dt)$",
+    re.IGNORECASE,
+)
+"""Such a column's `10-SET-01` is no article number."""
+_MONTHS_OF_CODES_MAX: Final = 2
+"""Codes do not spell more months than this by chance."""
 _DAY_NUMBER_SHAPE: Final = re.compile(rb"9{5}(?:[.,]9+)?")
 _WITH_MONTH_NAME: Final = re.compile(r"\s*\d\d?[-/. ]+[^\W\d]{3,}[-/., ]+\d\d")
 _DAY_WORD_AND_YEAR: Final = re.compile(
@@ -131,6 +139,7 @@ class ColumnSurvey:
         self._day_number_count = 0
         self._day_number: str | None = None
         self._unknown_month_count = 0
+        self._has_clocks = False
         self._json = _CellTally()
         self._null = _CellTally()
         self._text = _CellTally()
@@ -204,6 +213,7 @@ class ColumnSurvey:
         for cell, count in Counter(days).items():
             if (parts := split_date(cell)) and read_date(parts[0]):
                 self.dates[parts[0]] += count
+                self._has_clocks |= bool(parts[1])
             elif _WITH_MONTH_NAME.match(cell):
                 if _DAY_WORD_AND_YEAR.fullmatch(cell):
                     self._unknown_month_count += count
@@ -246,11 +256,20 @@ class ColumnSurvey:
         count = sum(
             count
             for date, count in self.dates.items()
-            if is_usual(date) and not (is_code and date.separator in ".-")
+            if is_usual(date) and not (is_code and (date.separator in ".-" or date.may_be_code))
         )
         if not is_code:
             count += self._unknown_month_count
         return count > 0 and 2 * (count + self._iso_date_count) >= self._variety
+
+    def find_possible_code(self, name: str) -> WrittenDate | None:
+        """Return a date such as `10-SET-01`, if nothing shows that the column holds no codes."""
+        if self._has_clocks or self._iso_date_count or _POSSIBLE_TIME_NAME.search(name):
+            return None
+        if not all(date.may_be_code for date in self.dates):
+            return None
+        months = {date.month_name for date in self.dates}
+        return next(iter(self.dates), None) if len(months) <= _MONTHS_OF_CODES_MAX else None
 
     def describe_text_cells(self) -> str | None:
         """Say which cells stay text, if the column has any JSON."""

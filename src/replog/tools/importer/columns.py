@@ -196,6 +196,7 @@ def _choose_notations(
             _refuse_day_numbers(column)
             if column.has_dates(name):
                 _check_dates(column, date_readers[name])
+                _refuse_possible_codes(name, column, options)
                 notations[name] = _DATES
             elif column.has_numbers(name) and (
                 mark := column.amounts.decimal_mark(name, delimiter, file_marks, options.decimal)
@@ -213,6 +214,17 @@ def _refuse_day_numbers(column: ColumnSurvey) -> None:
             f"it has {column.day_number}, which may be a spreadsheet's count of days since 1900 or "
             "1904; format the column as a date there, and save the file again"
         )
+
+
+def _refuse_possible_codes(name: str, column: ColumnSurvey, options: ImportOptions) -> None:
+    if options.is_time_field(name) or "%b" in (options.time_format or ""):
+        return
+    if date := column.find_possible_code(name):
+        codes = ("%b", "%d") if date.first == date.month_name else ("%d", "%b")
+        format = date.separator.join((*codes, "%y" if date.has_short_year else "%Y"))
+        # With --time, the format would also apply to that field.
+        remedy = "put 'date' in its name" if options.time else f"add --time-format '{format}'"
+        raise ValueError(f"'{date}' may be a code or a date; if the column holds dates, {remedy}")
 
 
 def _check_dates(column: ColumnSurvey, reader: DateReader) -> None:

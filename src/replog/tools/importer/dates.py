@@ -10,7 +10,7 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from replog.tools.importer.months import MONTH_NAME, read_month
+from replog.tools.importer.months import MONTH_NAME, is_english_month, read_month
 
 _WEEKDAY: Final = re.compile(r"^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? ", re.IGNORECASE)
 _YEAR_AFTER_CLOCK: Final = re.compile(r"^([A-Za-z]{3} \d\d?)( \d\d:.*?)( \d{4})\b")
@@ -71,6 +71,18 @@ class WrittenDate(NamedTuple):
     @property
     def has_short_year(self) -> bool:
         return len(self.third) < 4 and not (len(self.first) == 4 and self.first.isdigit())
+
+    @property
+    def month_name(self) -> str | None:
+        return next(filter(read_month, (self.first, self.second)), None)
+
+    @property
+    def may_be_code(self) -> bool:
+        """Whether two of these apply: a short year, capitals, and a month that is not English."""
+        if (name := self.month_name) is None:
+            return False
+        signs = (self.has_short_year, name.isupper(), not is_english_month(name))
+        return sum(signs) >= 2
 
     def format(self, order: DateOrder) -> str:
         """Return the `--time-format` that reads this date in `order`."""

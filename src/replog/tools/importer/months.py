@@ -32,5 +32,9 @@ MONTH_NAME: Final = f"(?=[A-Za-z])(?iu:{'|'.join(MONTHS)})"
 """The pattern of a name or its abbreviation."""
 
 
+def is_english_month(name: str) -> bool:
+    return any(names.partition(" ")[0].startswith(name.lower()) for names in _NAMES)
+
+
 def read_month(name: str) -> int | None:
     return MONTHS.get(name.lower())

@@ -35,6 +35,10 @@ class ImportOptions:
     decimal: str | None = None
     text: tuple[str, ...] = ()
 
+    def is_time_field(self, name: str) -> bool:
+        """Return whether `--time` names this field, alone or joined with others."""
+        return self.time is not None and name in (self.time, *self.time.split("+"))
+
     def as_arguments(self) -> str:
         """Return the options as on a command line. States store and compare this text.
 
