@@ -1,4 +1,4 @@
-"""`--time`, and the warning about times that no range reads."""
+"""`--time`, and the refusal of times that no range reads."""
 
 import json
 import random
@@ -182,6 +182,7 @@ def test_values_that_only_resemble_times_get_no_warning(warnings_of):
         ("3/4/24 14h PDT", PACIFIC | {"time_format": "%d/%m/%y %Hh %Z"}, "2024-04-03T21:00:00Z"),
         ("3/4/24 14h UTC", PACIFIC | {"time_format": "%d/%m/%y %Hh"}, "2024-04-03T14:00:00Z"),
         ("20240324T140000-05", {"time_format": "%Y%m%dT%H%M%S-05"}, "2024-03-24T19:00:00Z"),
+        (202403241442, IN_UTC | {"time_format": "%Y%m%d%H%M"}, "2024-03-24T14:42:00Z"),
         ("2024032414+0100", {"time_format": "%Y%m%d%H%z"}, "2024-03-24T13:00:00Z"),
     ],
 )
@@ -194,7 +195,7 @@ def test_zone_and_format_determine_the_exact_timestamp(timestamps, value, option
     [
         ("2024-11-03 01:30", PACIFIC, "2024-11-03T08:30:00Z", "clock change"),
         ("2024-03-10 02:30", PACIFIC, "2024-03-10T10:30:00Z", "clock change"),
-        (202403241442, {}, "1976-05-31T15:07:21.442Z", "Unix times"),
+        (202499241442, {}, "1976-06-01T17:47:21.442Z", "Unix times"),
         (733000000.5, {}, "1993-03-24T19:06:40.500Z", "Unix times"),
         (3920280120, {}, "2094-03-24T14:42:00Z", "future"),
         ("1.75139E+12", {}, "2025-07-01T17:13:20Z", "rounded"),
@@ -206,8 +207,6 @@ def test_zone_and_format_determine_the_exact_timestamp(timestamps, value, option
         ("2024-11-03 01:30 PST (Pacific Time)", PACIFIC, "2024-11-03T09:30:00Z", "parentheses"),
         ("2024-07-01 12 10", {}, "2024-07-01T02:00:00Z", "offset"),
         ("1/7/68 0:00Z", {"time_format": "%d/%m/%y"}, "2068-07-01T00:00:00Z", "two digits"),
-        ("240701 12:10Z", {"time_format": "%y%m%d %H:%S%z"}, "2024-07-01T12:00:10Z", "no %M"),
-        ("240701 12:10Z", {"time_format": "%y%m%d %M:%S%z"}, "2024-07-01T00:12:10Z", "no %H"),
         (
             "240701 00 CET",
             PACIFIC | {"time_format": "%y%m%d %H CET"},
@@ -248,6 +247,9 @@ def test_random_local_times_give_their_instants(timestamps, zone, form):
         ("Mar 24 14:42:00", {}, "add the year"),
         ("2024-03-24 14:42 GMT Daylight Time", {}, "not a valid time"),
         (45375.5, {}, "spreadsheet"),
+        (202403241442, {}, "--time-format, such as '%Y%m%d%H%M'"),
+        (133557649200000000, {}, "Windows"),
+        (638468881200000000, {}, "Windows"),
         ("1,75139E+12", {}, "rounded"),
         ("2024-03-24 2:42 p. m.", PACIFIC, "AM or PM"),
         ("2024-03-24 14:42 +530", {}, "an offset such as"),
@@ -304,7 +306,17 @@ def test_existing_timestamp_of_the_same_instant_is_kept(read):
 
 
 @pytest.mark.parametrize(
-    "form", ["dd/MM/yyyy", "%d/%m", "%d/%M/%Y", "%d/%d/%Y", "%d/%m/%Y %I:%M", "%d/%m/%Y %H:%M %p"]
+    "form",
+    [
+        "dd/MM/yyyy",
+        "%d/%m",
+        "%d/%M/%Y",
+        "%d/%d/%Y",
+        "%d/%m/%Y %I:%M",
+        "%d/%m/%Y %H:%M %p",
+        "%y%m%d %H:%S",
+        "%y%m%d %M:%S",
+    ],
 )
 def test_format_that_would_lose_part_of_the_time_is_refused(form):
     with pytest.raises(ValueError, match="--time-format"):
@@ -425,20 +437,61 @@ def test_exact_times_get_no_warning(warnings_of):
     assert not warnings_of("day,duration\n2024-07-01,0:05:00\n")
 
 
+@pytest.mark.parametrize("value", ["1.75139E+12", "1,75139E+12"])
+def test_number_that_may_be_a_rounded_time_gets_a_warning(warnings_of, value):
+    [warning] = warnings_of(records(value, value))
+    assert "rounded" in warning
+
+
+def table(*values):
+    return "id,event.at\n" + "".join(f"{row},{value}\n" for row, value in enumerate(values))
+
+
+@pytest.mark.parametrize("write", [records, table])
+@pytest.mark.parametrize("known", [0, 3000])
 @pytest.mark.parametrize(
-    ("value", "advice"),
+    ("value", "zone"),
     [
-        ("2024-06-27 00:00:07.369 CST", "--time-zone"),
-        ("2024-06-27 2:00 PM (ist)", "--time-zone"),
-        ("2024-06-27 14:00 Pacific Daylight Time", "--time-zone"),
-        ("1.75139E+12", "rounded"),
-        ("1,75139E+12", "rounded"),
-        ("2024-06-27 14:00 Eastern", "--time-zone"),
+        ("2024-01-27 00:00:07.369 CST", "America/Chicago"),
+        ("2024-01-27T00:00:07 CST", "Asia/Shanghai"),
+        ("1/27/2024 2:00 PM CST", "America/Chicago"),
+        ("2024-06-27 2:00 PM (ist)", "Asia/Kolkata"),
+        ("2024-06-27 14:00 Pacific Daylight Time", "America/Los_Angeles"),
+        ("2024-06-27 14:00 Eastern", None),
+        ("2024-06-27 14:00 Europe/Atlantis", None),
     ],
 )
-def test_time_that_a_range_would_misread_gets_a_warning(warnings_of, value, advice):
-    [warning] = warnings_of(records(value, value))
-    assert advice in warning
+def test_time_in_an_unclear_zone_needs_the_time_or_text_option(
+    read, warnings_of, *, write, known, value, zone
+):
+    content = write(*["2024-06-27 14:00 UTC"] * known, value)
+    with pytest.raises(InputError, match=r"--time event\.at.*--text event\.at"):
+        read(content)
+    assert not warnings_of(content, text=("event.at",))
+    if zone:
+        assert not warnings_of(content, time="event.at", time_zone=zone)
+
+
+@pytest.mark.parametrize("write", [records, table])
+def test_times_in_known_zones_need_no_option(warnings_of, write):
+    zones = ("CDT", "CET", "Europe/Berlin", "-0600 CST", "UTC", "GMT+1", "INFO started")
+    assert not warnings_of(write(*(f"2024-06-27 14:00 {zone}" for zone in zones)))
+
+
+def test_time_in_an_unclear_zone_does_not_make_a_record_searchable(read):
+    with pytest.raises(InputError, match="--time"):
+        read('{"start":"2024-01-27 14:00 CST","end":"2024-01-27 15:00 CST"}')
+
+
+def test_column_of_times_without_a_year_needs_the_text_option(read, warnings_of):
+    content = table("Mar  4 14:42:00", "Mar 14 14:42:00")
+    with pytest.raises(InputError, match=r"line 2.*add the year.*--text event\.at"):
+        read(content)
+    assert not warnings_of(content, text=("event.at",))
+
+
+def test_column_of_notes_may_have_a_time_in_an_unclear_zone(read):
+    assert len(read(table("2024-01-27 14:00 CST", "call Ann", "no answer", "done"))) == 4
 
 
 def test_zone_for_a_field_that_is_named_utc_gets_a_warning(warnings_of):

@@ -21,7 +21,14 @@ from replog.tools.importer.amounts import (
     CellKind,
     classify_amount,
 )
-from replog.tools.importer.dates import ISO_DATE, WrittenDate, read_date, split_date
+from replog.tools.importer.dates import (
+    ISO_DATE,
+    WrittenDate,
+    has_unclear_zone,
+    lacks_year,
+    read_date,
+    split_date,
+)
 from replog.tools.importer.json_records import compact_json
 
 _NULL_SPELLINGS: Final = {
@@ -92,6 +99,7 @@ class _Shape(NamedTuple):
     currency: str
     is_iso_date: bool
     may_be_other_date: bool
+    lacks_year: bool
     has_unknown_currency: bool
 
 
@@ -103,7 +111,9 @@ def _classify(shape: bytes) -> _Shape:
     kind, currency = classify_amount(text)
     is_unread = kind is CellKind.TEXT_WITH_DIGITS
     has_unknown_currency = is_unread and _NUMBER_AND_CURRENCY.fullmatch(text) is not None
-    return _Shape(kind, currency, is_iso_date, may_be_other_date, has_unknown_currency)
+    return _Shape(
+        kind, currency, is_iso_date, may_be_other_date, lacks_year(text), has_unknown_currency
+    )
 
 
 def _to_shapes(cells: Sequence[str]) -> list[bytes]:
@@ -140,6 +150,9 @@ class ColumnSurvey:
         self._day_number: str | None = None
         self._unknown_month_count = 0
         self._has_clocks = False
+        self._time_count = 0
+        self._unclear_zone: str | None = None
+        self._without_year: str | None = None
         self._json = _CellTally()
         self._null = _CellTally()
         self._text = _CellTally()
@@ -162,6 +175,7 @@ class ColumnSurvey:
         if len(values) < len(texts):
             self.amounts.examples.setdefault(CellKind.TEXT, "")
         date_shapes = set()
+        time_shapes = set()
         for shape in filter(values.__contains__, counts):
             found = _classify(shape)
             self._variety += counts[shape] - 1
@@ -180,6 +194,11 @@ class ColumnSurvey:
                 self._iso_date_count += counts[shape]
             if found.may_be_other_date:
                 date_shapes.add(shape)
+            if found.is_iso_date or found.may_be_other_date or found.lacks_year:
+                self._time_count += counts[shape]
+                time_shapes.add(shape)
+        if time_shapes:
+            self._check_times(lines, cells, shapes, time_shapes)
         if date_shapes:
             date_cells = compress(cells, map(date_shapes.__contains__, shapes))
             self._add_dates(lines, cells, list(date_cells))
@@ -207,6 +226,17 @@ class ColumnSurvey:
         self._text.add(lines, is_text)
         return texts
 
+    def _check_times(
+        self, lines: Sequence[int], cells: Sequence[str], shapes: list[bytes], times: set[bytes]
+    ) -> None:
+        """One cell stands for all with its shape, because letters are part of a shape."""
+        cells_by_shape = dict(zip(shapes, cells, strict=True))
+        for cell in (cell for shape, cell in cells_by_shape.items() if shape in times):
+            if lacks_year(cell):
+                self._without_year = self._without_year or _locate(cell, lines, cells)
+            elif has_unclear_zone(cell):
+                self._unclear_zone = self._unclear_zone or _locate(cell, lines, cells)
+
     def _add_dates(self, lines: Sequence[int], cells: Sequence[str], dates: list[str]) -> None:
         # With the same clock in all cells, each day is read once.
         days = _CLOCK.sub(" 00:00", "\0".join(dates)).split("\0")
@@ -232,6 +262,16 @@ class ColumnSurvey:
     def day_number(self) -> str | None:
         """A cell and its line, if the column's numbers seem to be the dates of a spreadsheet."""
         return self._day_number if 2 * self._day_number_count > self._number_count else None
+
+    @property
+    def unclear_zone(self) -> str | None:
+        """A cell that ends in a zone such as `CST`, and its line, in a column of times."""
+        return self._unclear_zone if 2 * self._time_count >= self._variety else None
+
+    @property
+    def without_year(self) -> str | None:
+        """A cell such as `Mar 24 14:42:00` and its line, in a column of times."""
+        return self._without_year if 2 * self._time_count >= self._variety else None
 
     @property
     def is_empty(self) -> bool:

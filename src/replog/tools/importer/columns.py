@@ -24,6 +24,7 @@ from replog.tools.importer.dates import (
 )
 from replog.tools.importer.options import ImportOptions
 from replog.tools.importer.records import TableCells
+from replog.tools.importer.times import YEAR_ADVICE
 
 ORIGINAL: Final = "@original"
 
@@ -194,6 +195,8 @@ def _choose_notations(
     for name, column in candidates.items():
         try:
             _refuse_day_numbers(column)
+            if not options.is_time_field(name):
+                _refuse_incomplete_times(name, column)
             if column.has_dates(name):
                 _check_dates(column, date_readers[name])
                 _refuse_possible_codes(name, column, options)
@@ -216,14 +219,24 @@ def _refuse_day_numbers(column: ColumnSurvey) -> None:
         )
 
 
+def _refuse_incomplete_times(name: str, column: ColumnSurvey) -> None:
+    if column.without_year:
+        raise ValueError(f"it has {column.without_year}, which no range can read; {YEAR_ADVICE}")
+    if column.unclear_zone:
+        raise ValueError(
+            f"it has {column.unclear_zone}, whose zone no range can read; if this is the time of "
+            f"the events, add --time {shlex.quote(name)} and the zone's full name in --time-zone"
+        )
+
+
 def _refuse_possible_codes(name: str, column: ColumnSurvey, options: ImportOptions) -> None:
     if options.is_time_field(name) or "%b" in (options.time_format or ""):
         return
     if date := column.find_possible_code(name):
         codes = ("%b", "%d") if date.first == date.month_name else ("%d", "%b")
-        format = date.separator.join((*codes, "%y" if date.has_short_year else "%Y"))
+        pattern = date.separator.join((*codes, "%y" if date.has_short_year else "%Y"))
         # With --time, the format would also apply to that field.
-        remedy = "put 'date' in its name" if options.time else f"add --time-format '{format}'"
+        remedy = "put 'date' in its name" if options.time else f"add --time-format '{pattern}'"
         raise ValueError(f"'{date}' may be a code or a date; if the column holds dates, {remedy}")
 
 

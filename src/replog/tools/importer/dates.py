@@ -10,6 +10,7 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from replog.query.instants import named_zone, parse_stored_time, stored_instant
 from replog.tools.importer.months import MONTH_NAME, is_english_month, read_month
 
 _WEEKDAY: Final = re.compile(r"^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? ", re.IGNORECASE)
@@ -37,6 +38,7 @@ _CLOCK: Final = re.compile(
     re.ASCII,
 )
 _WITHOUT_YEAR: Final = re.compile(r"[A-Za-z]{3,9} +\d\d? \d\d:[\d:.]+")
+_AMERICAN_ZONES: Final = {"Eastern", "Central", "Mountain", "Pacific"}
 ISO_DATE: Final = re.compile(r"\s*\d{4}-\d\d-\d\d")
 ANY_DATE: Final = re.compile(
     rf"""
@@ -155,6 +157,16 @@ def is_date(text: str) -> bool:
 def lacks_year(text: str) -> bool:
     """Return whether `text` is a time as syslog writes it."""
     return _WITHOUT_YEAR.fullmatch(_WEEKDAY.sub("", text)) is not None
+
+
+def has_unclear_zone(text: str) -> bool:
+    """Return whether a time ends in a zone such as `CST`, which a range cannot apply."""
+    if not ISO_DATE.match(text) and (parts := split_date(text)):
+        text = f"2000-01-01 {parts[1]}"
+    time = parse_stored_time(text.strip())
+    if time is None or time.has_offset or named_zone(time) is not None:
+        return False
+    return time.rest in _AMERICAN_ZONES or stored_instant(text.strip()) is None
 
 
 class DateReader:

@@ -10,9 +10,8 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, islice
 from typing import Final
 
-from replog.query.instants import named_zone
 from replog.tools.importer.columns import ORIGINAL
-from replog.tools.importer.dates import lacks_year
+from replog.tools.importer.dates import has_unclear_zone, lacks_year
 from replog.tools.importer.fields import decode_fields, find_field, walk_fields
 from replog.tools.importer.months import MONTHS
 from replog.tools.importer.records import RecordBatch, SourceRecord
@@ -87,7 +86,7 @@ _EVENT_NAME: Final = re.compile(
 
 
 class TimeFieldCheck:
-    """Finds the fields that hold a time which a range would miss or misread.
+    """Finds the fields that hold a time which a range would miss.
 
     A JSON file is refused if a range would miss its records. Any other field gets one warning.
 
@@ -124,10 +123,11 @@ class TimeFieldCheck:
             name = message[message.rfind(b'"', 0, match.start() - 1) : match.start()]
             if name in self._seen_names or len(self._seen_names) == _TIME_FIELDS_MAX:
                 continue
-            time = parse_range_time(json.loads(match[1]).strip())
-            if time is None or named_zone(time) is None:
+            text = json.loads(match[1]).strip()
+            is_readable = parse_range_time(text) is not None and not has_unclear_zone(text)
+            if not is_readable or is_rounded(text):
                 self._seen_names.add(name)
-                self._add_time(record, match[1], is_readable=time is not None)
+                self._add_time(record, match[1], is_readable=is_readable)
 
     def finish(self, records: Iterable[RecordBatch]) -> None:
         """Raise `InputError` if a range would miss some of the records of a JSON file.
@@ -140,7 +140,7 @@ class TimeFieldCheck:
         for record in chain.from_iterable(records):
             fields = decode_fields(record.message) if _ISO_TIME.search(record.message) else {}
             for path, example in self._unreadable.items():
-                if _ISO_TIME.match(find_field(fields, path) or b""):
+                if _is_readable_iso_time(find_field(fields, path) or b""):
                     raise self._source.error(
                         record.line,
                         f"the field {path!r} has an ISO time here, but {example}, which no range "
@@ -179,9 +179,13 @@ class TimeFieldCheck:
 def _has_readable_time(record: SourceRecord) -> bool:
     for keys, value in walk_fields(record.message):
         is_unix_time = _UNIX_TIME.fullmatch(value) and _UNIX_TIME_NAME.search(keys[-1])
-        if is_unix_time or _ISO_TIME.match(value):
+        if is_unix_time or _is_readable_iso_time(value):
             return True
     return False
+
+
+def _is_readable_iso_time(value: bytes) -> bool:
+    return _ISO_TIME.match(value) is not None and not has_unclear_zone(json.loads(value))
 
 
 def _describe_time(record: SourceRecord, path: str, json_text: str) -> str:
@@ -194,10 +198,9 @@ def _describe_time(record: SourceRecord, path: str, json_text: str) -> str:
     advice = f"import with --time {shlex.quote(path)}"
     if lacks_year(text):
         advice = f"{YEAR_ADVICE}, and {advice}"
-    elif parse_range_time(text) is not None:
-        problem = "times that a range takes as UTC although they name a zone"
-        if "/" not in text:
-            advice += " and that zone's full name in --time-zone"
+    elif has_unclear_zone(text):
+        problem = "times whose zone no range can read"
+        advice += " and that zone's full name in --time-zone"
     if path != TIMESTAMP and TIMESTAMP in decode_fields(record.message):
         # --time would refuse to replace the record's own timestamp.
         return f"has {problem}, {example}; search by {TIMESTAMP} instead"

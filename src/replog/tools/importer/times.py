@@ -40,7 +40,10 @@ _CLOCK_IN_FORMAT: Final = re.compile(r"%[HIMSXcz]|\d:\d")
 _DIGIT_FORMATS_BY_LENGTH: Final = {
     6: ["%y%m%d", "%d%m%y", "%m%d%y"],
     8: ["%d%m%Y", "%m%d%Y"],
+    12: ["%Y%m%d%H%M"],
 }
+_TICKS_DIGITS: Final = 18
+"""Windows and .NET count in units of 100 ns. As Unix nanoseconds, these would lie before 2001."""
 _NUMBER: Final = re.compile(r"\+?\d+(?:\.\d+)?(?:[eE][-+]?\d{1,3})?", re.ASCII)
 _USUAL_UNIX_TIME_MIN: Final = 10**9 * SECOND
 """Windows file times, .NET ticks and 202403241442 all look like Unix times before this, in 2001."""
@@ -209,6 +212,12 @@ class TimeParser:
         self._assumptions.setdefault(assumption, text)
 
     def _check_number(self, instant: int, text: str) -> None:
+        if text.isdigit() and len(text) == _TICKS_DIGITS:
+            raise ValueError(
+                "the number seems to be a time of Windows or .NET; export it in ISO 8601 instead"
+            )
+        if text.startswith(("19", "20")) and _fitting_formats(text):
+            raise ValueError(f"the number seems to be a date and a clock; {_advise_format(text)}")
         if not _USUAL_UNIX_TIME_MIN <= instant <= self._usual_instant_max:
             era = "2001 or earlier" if instant < _USUAL_UNIX_TIME_MIN else "a future year"
             self._assume(
@@ -226,10 +235,6 @@ class TimeParser:
     def _check_formatted(self, instant: int, text: str, format: str) -> None:
         if "%y" in format and instant > self._usual_instant_max:
             self._assume("years of two digits up to 68 are taken as 20xx, even in the future", text)
-        if "%S" in format and "%M" not in format:
-            self._assume("--time-format has seconds but no %M, so the minute is 0", text)
-        if "%M" in format and "%H" not in format and "%I" not in format:
-            self._assume("--time-format has minutes but no %H, so the hour is 0", text)
 
     def _apply_literal_zone(self, time: StoredTime, text: str) -> StoredTime:
         """Apply a zone that the format spells out, which `strptime` skips like any other text.
@@ -351,12 +356,16 @@ class TimeParser:
 
 def _advise_format(text: str) -> str:
     """Return the advice to give `--time-format`, with examples only if they can read `text`."""
-    # strptime also takes a field of one digit, and would read 45375 as the year 4537.
-    formats = _DIGIT_FORMATS_BY_LENGTH.get(len(text), []) if text.isdigit() else []
-    examples = [repr(pattern) for pattern in formats if _parse_with_format(text, pattern)]
+    examples = list(map(repr, _fitting_formats(text)))
     if not examples:
         return "describe its format with --time-format and the codes of strptime"
     return f"describe its format with --time-format, such as {' or '.join(examples)}"
+
+
+def _fitting_formats(text: str) -> list[str]:
+    # strptime also takes a field of one digit, and would read 45375 as the year 4537.
+    formats = _DIGIT_FORMATS_BY_LENGTH.get(len(text), []) if text.isdigit() else []
+    return [pattern for pattern in formats if _parse_with_format(text, pattern)]
 
 
 def is_rounded(text: str) -> bool:
@@ -426,16 +435,18 @@ def _parse_with_format(text: str, format: str) -> StoredTime | None:
 
 
 def _check_format(format: str) -> None:
-    """Refuse a format that loses the date or the afternoon, for which `strptime` has defaults."""
+    """Refuse a format that loses a part of the time, for which `strptime` has defaults."""
+    loses_minute = "%S" in format and "%M" not in format
+    loses_hour = "%M" in format and "%H" not in format and "%I" not in format
     sample = datetime(2024, 11, 23, 15, tzinfo=UTC)
     with suppress(ValueError, re.error):
-        if re.search("%[YyGcx]", format):
+        if re.search("%[YyGcx]", format) and not (loses_minute or loses_hour):
             parsed = datetime.strptime(sample.strftime(format), format)  # noqa: DTZ007
             loses_afternoon = "%p" in format and "%I" not in format
             if parsed.date() == sample.date() and parsed.hour in {0, 15} and not loses_afternoon:
                 return
     raise ValueError(
-        f'--time-format: got "{format}", expected the codes of strptime for a whole date, such as '
+        f'--time-format: got "{format}", expected the codes of strptime for a whole time, such as '
         "'%d/%m/%Y %H:%M' or, with AM and PM, '%m/%d/%Y %I:%M %p'"
     )
 
