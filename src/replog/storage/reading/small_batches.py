@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from operator import add
+from io import BytesIO
+from itertools import islice
+from operator import add, itemgetter
 from typing import Final
 
 import msgspec
@@ -31,6 +33,10 @@ the ids of its only topic, or the object with all topics. Any other gives only t
 """
 _PARTS_PER_BATCH: Final = 1 + _TRAILER_PATTERN.groups
 
+_SPLIT_BYTES_MIN: Final = 2048
+"""For a shorter batch, `split_entries` takes longer to start than it saves."""
+
+_without_entry_end: Final = itemgetter(slice(-len(ENTRY_END)))
 _encode_json: Final = msgspec.json.Encoder().encode
 
 
@@ -57,13 +63,32 @@ def lines_with_metadata(
             continue
         ending = (time if fields.time else b"") + (by if fields.by else b"") + ENTRY_END
         if not (fields.topic and (name or topics)):
-            results.append(entries.replace(ENTRY_END, ending))
+            results.append(_with_ending(entries, ending))
         elif name and ids == _encode_ids(first, last):
-            results.append(entries.replace(ENTRY_END, TOPIC_FIELD_PREFIX + name + ending))
+            results.append(_with_ending(entries, TOPIC_FIELD_PREFIX + name + ending))
         else:
             encoded = topics or b"{%b:%b}" % (name, ids)
             results.append(_with_mixed_topics(entries, encoded, int(first), int(last), ending))
     return b"".join(results)
+
+
+def split_entries(data: bytes, count_max: int | None = None) -> list[bytes]:
+    """Return the leading entry lines without their `ENTRY_END`. An incomplete one is left out.
+
+    `BytesIO` finds the newlines with `memchr`. For lines of 1 KB, that is three times as fast as
+    `bytes.split`.
+    """
+    stream = BytesIO(data)
+    lines = [*map(_without_entry_end, islice(stream, count_max))]
+    if not data.endswith(b"\n", 0, stream.tell()):
+        return lines[:-1]
+    return lines
+
+
+def _with_ending(entries: bytes, ending: bytes) -> bytes:
+    if len(entries) < _SPLIT_BYTES_MIN:
+        return entries.replace(ENTRY_END, ending)
+    return ending.join(split_entries(entries)) + ending
 
 
 def _encode_ids(first: bytes, last: bytes) -> bytes:
@@ -77,7 +102,7 @@ def _with_mixed_topics(
     entries: bytes, encoded_topics: bytes, first: int, last: int, ending: bytes
 ) -> bytes:
     topics = parse_topics(encoded_topics, first, last)
-    lines = map(add, entries.split(ENTRY_END), topic_fields_of_batch(topics, first, last))
+    lines = map(add, split_entries(entries), topic_fields_of_batch(topics, first, last))
     return ending.join([*lines, b""])
 
 
