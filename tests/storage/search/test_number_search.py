@@ -2,7 +2,9 @@
 
 import json
 from decimal import Decimal
+from itertools import product
 from random import Random
+from uuid import UUID
 
 import pytest
 
@@ -72,6 +74,28 @@ def test_scan_and_index_find_an_amount_with_a_plus_sign(text):
     assert is_selected(message, f"{Decimal(text).normalize():f}")
     [term] = search_terms(parse_conditions([f"n={text[1:]}"], is_literal=False), None)
     assert not set().union(*token_hashes([message])).isdisjoint(term)
+
+
+@pytest.mark.parametrize("digits", ["1", "5", "-5", "11", "12", "-25"])
+def test_round_number_is_found_with_every_exponent(digits):
+    for scale, exponent in product([*range(-11, 12, 2), -2, 0, 4], range(-12, 13)):
+        number = Decimal(digits).scaleb(scale)
+        mantissa = f"{number.scaleb(-exponent).normalize():f}"
+        paddings = ["", "0", "00"] if "." in mantissa else ["", ".0", ".00"]
+        signs = ["-"] * (exponent <= 0) + ["+", ""] * (exponent >= 0)
+        for padding, letter, sign, width in product(paddings, "eE", signs, (1, 2, 3)):
+            text = f"{mantissa}{padding}{letter}{sign}{abs(exponent):0{width}}"
+            value = f'"{text}"' if sign and width == 2 else text
+            assert is_selected(f'{{"n":{value}}}', plain_form(f"{number:f}")), value
+
+
+def test_hexadecimal_ids_cost_a_round_number_no_pass_of_a_pattern():
+    random = Random(0)
+    ids = [str(UUID(int=random.getrandbits(128))) for _ in range(2000)]
+    messages = [json.dumps({"id": one, "upper": one.upper()}) for one in ids]
+    lines = "".join(json.dumps({"message": text}) + "\n" for text in messages).encode()
+    for number in ("50000", "1200", "0.05", "1000000"):
+        assert not list(number_patterns(lines, number))
 
 
 def test_number_is_found_after_any_count_of_longer_numbers():

@@ -9,7 +9,7 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 _PREFIX_BYTES_MAX: Final = 32
 """`strstr` gets only the start of a long part, because its worst case can be quadratic."""
@@ -59,16 +59,37 @@ def index_of(data: bytes, part: bytes, start: int) -> int:
     return data.index(part, start)  # C may have stopped at a zero byte.
 
 
+class AnchoredPattern(NamedTuple):
+    """A pattern whose matches start with `anchor`.
+
+    Attributes:
+        shared_parts: parts of the anchor that others have too, so one search can rule them all out.
+    """
+
+    anchor: bytes
+    source: bytes
+    shared_parts: tuple[bytes, ...]
+
+
 def possible_patterns(
-    data: bytes, anchored: Iterable[tuple[bytes, bytes]]
+    data: bytes, anchored: Iterable[AnchoredPattern]
 ) -> Iterator[re.Pattern[bytes]]:
-    """Yield the patterns that may occur in `data`. Each match of one must start with its anchor.
+    """Yield the patterns that may occur in `data`.
 
     A pattern is compiled only if its anchor occurs, because that takes as long as testing 10 MB.
     """
     has_zero_byte = b"\0" in data  # C stops there.
-    for anchor, source in anchored:
-        if has_zero_byte or _may_match_at(data, anchor, source):
+    occurs: dict[bytes, bool] = {}
+
+    def has_part(part: bytes) -> bool:
+        if part not in occurs:
+            occurs[part] = (
+                part in data if _short_strstr is None else bool(_short_strstr(data, part))
+            )
+        return occurs[part]
+
+    for anchor, source, parts in anchored:
+        if has_zero_byte or (all(map(has_part, parts)) and _may_match_at(data, anchor, source)):
             yield re.compile(source)
 
 

@@ -9,18 +9,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from decimal import Decimal
 from functools import lru_cache
-from itertools import product
 from typing import Final
 
-from replog.storage.reading.substring import has_substring, possible_patterns
+from replog.storage.reading.substring import AnchoredPattern, has_substring, possible_patterns
 
 _ANCHOR_DIGITS: Final = 4
 """This many digits are rare enough in a buffer to test each occurrence."""
 _ANCHOR_DIGITS_MIN: Final = 3
 
-_EXPONENT: Final = r'(?:[-+][0-9]{1,3}+\\"|[-+]?[0-9]{1,3}+(?:[,\]} ]|\\[nrt]))'
+_END_OF_NUMBER: Final = r"(?:[,\]} ]|\\[nrt])"
+_END_OF_VALUE: Final = rf'(?:\\"|{_END_OF_NUMBER})'
+_EXPONENT: Final = rf'(?:[-+][0-9]{{1,3}}+\\"|[-+]?[0-9]{{1,3}}+{_END_OF_NUMBER})'
 """In a string, an exponent has a sign. This rules out most hexadecimal ids."""
+_DIGIT_AND_LETTER: Final = re.compile(rb"[0-9]([eE])")
 
 _ESCAPE_START: Final = r"\\u00"
 """The stored start of the escape of any character of a number."""
@@ -37,9 +40,17 @@ def number_patterns(lines: bytes, number: str) -> Iterator[re.Pattern[bytes]]:
 
 
 @lru_cache(maxsize=256)
-def _anchored_patterns(number: str, *, has_escapes: bool) -> tuple[tuple[bytes, bytes], ...]:
+def _anchored_patterns(number: str, *, has_escapes: bool) -> tuple[AnchoredPattern, ...]:
     anchors = dict.fromkeys(_anchors(number, has_escapes=has_escapes))
-    return tuple((anchor.encode(), (re.escape(anchor) + rest).encode()) for anchor, rest in anchors)
+    return tuple(_to_pattern(anchor, rest) for anchor, rest in anchors)
+
+
+def _to_pattern(anchor: str, rest: str) -> AnchoredPattern:
+    source = re.escape(anchor) + rest
+    # Most logs lack a digit before an "e" in at least one case, and many have no "E" at all.
+    match = _DIGIT_AND_LETTER.search(anchor.encode())
+    shared_parts = (match[1], match[0]) if match else ()
+    return AnchoredPattern(anchor.encode(), source.encode(), shared_parts)
 
 
 def _anchors(number: str, *, has_escapes: bool) -> Iterator[tuple[str, str]]:
@@ -52,10 +63,9 @@ def _anchors(number: str, *, has_escapes: bool) -> Iterator[tuple[str, str]]:
     head = number.rstrip("0")
     digits = head.replace(".", "").lstrip("-0")
     if len(digits) < _ANCHOR_DIGITS_MIN and digits != number:
-        # The 5 of 50000 is everywhere, but the ends of 5e4 and 5.0E4 are not.
         yield number, _plain_end(number, "")
-        for digit, letter in product((digits[-1], "0"), "eE"):
-            yield digit + letter, _EXPONENT
+        for letter in "eE":
+            yield from _exponent_anchors(number, digits, letter)
         if has_escapes:
             yield from ((f"u{ord(letter):04x}", "") for letter in "eE")
         return
@@ -68,6 +78,30 @@ def _anchors(number: str, *, has_escapes: bool) -> Iterator[tuple[str, str]]:
     for dot in range(1, min(len(digits), _ANCHOR_DIGITS)):
         if len(digits) - dot < _ANCHOR_DIGITS:
             yield f"{digits[:dot]}.{digits[dot:]}", end
+
+
+def _exponent_anchors(number: str, digits: str, letter: str) -> Iterator[tuple[str, str]]:
+    """Yield the anchors around the exponent's `letter`, for a number of one or two `digits`.
+
+    The 5 of 50000 is everywhere, and so is 5e in hexadecimal ids. Each anchor therefore has a third
+    character, which makes it rare enough to test each occurrence.
+    """
+    last = digits[-1]
+    digit_before = digits[:-1] or "0"
+    for ending in (f"{last}0", "00", ".0", f".{last}", digit_before + last):
+        yield ending + letter, _EXPONENT
+    if len(digits) > 1:
+        return
+    # Only the digit alone has nothing before it, and then the exponent is known.
+    exponent = Decimal(number).adjusted()
+    size = str(abs(exponent))
+    if exponent >= 0:
+        yield f"{last}{letter}+", f"0*{size}{_END_OF_VALUE}"
+        yield f"{last}{letter}{size}", _END_OF_NUMBER
+        yield f"{last}{letter}0", f"0?{size}{_END_OF_NUMBER}"
+    if exponent <= 0:
+        yield f"{last}{letter}-{size}", _END_OF_VALUE
+        yield f"{last}{letter}-0", f"0?{size}{_END_OF_VALUE}"
 
 
 def _plain_end(head: str, zeros: str) -> str:
