@@ -23,9 +23,12 @@ _FIELDS_MAX: Final = 1000
 _POSSIBLE_AMOUNT: Final = re.compile(
     rb"""
     :\[?"
-    (?! -?[\d.]++" | [A-Za-z_]++-?\d++" | \+\d{8} )  # a plain number, an id or a phone number
+    (?! [A-Za-z]{4} | \w{4,}+[-:/]\w | \w{16} | [A-Za-z_]++-?\d++" )  # a word, a date or an id
+    (?! -?[\d.]++" | \+\d{8} )  # a plain number or a phone number
     ( %(unit)b \d (?: [\d.,' ] | \\u(?:00[aA]0|202[fF]|2019) | \xc2\xa0 | \xe2\x80[\xaf\x99] ){0,40}
-      %(unit)b )
+      %(unit)b
+    | [^"\\\d]{0,6} - [^"\\\d]{0,6}  # the zero of the accounting format
+    )
     "
     """
     % {b"unit": rb'(?: [^"\\\d\0-\x1f] | \\u(?!0000)[0-9a-fA-F]{4} ){0,10}'},
