@@ -178,7 +178,7 @@ def test_day_numbers_of_a_spreadsheet_are_refused_under_the_name_of_a_date(colum
     ("cells", "first"),
     [
         (["10-SET-01", "11-SET-02"], "2001-09-10"),
-        (["10-set-01", "12-out-05"], "2001-09-10"),
+        (["10-set-01", "12-out-05", "10-gen-02"], "2001-09-10"),
         (["10-MAR-01", "10-DEC-01"], "2001-03-10"),
         (["10/GEN/2001"], "2001-01-10"),
     ],
@@ -198,7 +198,7 @@ def test_code_or_date_is_refused_unless_a_name_or_an_option_decides(column, cell
 @pytest.mark.parametrize(
     "others",
     [
-        ["10-OTT-01", "10-NOV-01"],
+        ["10-GEN-01", "10-MAG-01", "10-GIU-01", "10-OTT-01", "10-NOV-01"],
         ["11-SET-01 14:42"],
         ["2001-09-11"],
         ["11-Sep-01"],
@@ -207,6 +207,10 @@ def test_code_or_date_is_refused_unless_a_name_or_an_option_decides(column, cell
 )
 def test_other_cells_show_that_a_possible_code_is_a_date(column, others):
     assert column(["10-SET-01", *others])[0] == "2001-09-10"
+
+
+def test_codes_that_resemble_dates_get_no_warning(warnings_of):
+    assert not warnings_of("sku,item\n10-SET-01,10-SET-01\n10-SET-02,11-BOX-02\n7,12-CUP-03\n")
 
 
 def test_column_takes_the_order_of_day_and_month_from_another_one(read):

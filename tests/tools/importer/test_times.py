@@ -478,9 +478,16 @@ def test_times_in_known_zones_need_no_option(warnings_of, write):
     assert not warnings_of(write(*(f"2024-06-27 14:00 {zone}" for zone in zones)))
 
 
+def test_iso_time_in_an_unclear_zone_is_refused_beside_a_readable_time_too(read):
+    record = '{"start":"2024-01-27T20:00Z","end":"2024-01-27 15:00 CST"}'
+    with pytest.raises(InputError, match="--text end"):
+        read(record)
+    assert read(record, text=("end",)) == [record]
+
+
 def test_time_in_an_unclear_zone_does_not_make_a_record_searchable(read):
-    with pytest.raises(InputError, match="--time"):
-        read('{"start":"2024-01-27 14:00 CST","end":"2024-01-27 15:00 CST"}')
+    with pytest.raises(InputError, match="--text end"):
+        read('{"start":"2024-01-27 14:00 CST","end":"1/27/2024"}', text=("start",))
 
 
 def test_column_of_times_without_a_year_needs_the_text_option(read, warnings_of):

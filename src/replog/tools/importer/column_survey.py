@@ -68,7 +68,7 @@ _POSSIBLE_TIME_NAME: Final = re.compile(
     re.IGNORECASE,
 )
 """Such a column's `10-SET-01` is no article number."""
-_MONTHS_OF_CODES_MAX: Final = 2
+_MONTHS_OF_CODES_MAX: Final = 5
 """Codes do not spell more months than this by chance."""
 _DAY_NUMBER_SHAPE: Final = re.compile(rb"9{5}(?:[.,]9+)?")
 _WITH_MONTH_NAME: Final = re.compile(r"\s*\d\d?[-/. ]+[^\W\d]{3,}[-/., ]+\d\d")

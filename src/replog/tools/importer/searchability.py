@@ -11,7 +11,7 @@ from itertools import chain, islice
 from typing import Final
 
 from replog.tools.importer.columns import ORIGINAL
-from replog.tools.importer.dates import has_unclear_zone, lacks_year
+from replog.tools.importer.dates import has_unclear_zone, lacks_year, split_date
 from replog.tools.importer.fields import decode_fields, find_field, walk_fields
 from replog.tools.importer.months import MONTHS
 from replog.tools.importer.records import RecordBatch, SourceRecord
@@ -101,7 +101,7 @@ class TimeFieldCheck:
         self._reported_paths: set[str] = set()
         self._unreadable: dict[str, str] = {}
         """A time that no range reads and its line, by the path of its field in a JSON file."""
-        self._only_time_error: InputError | None = None
+        self._error: InputError | None = None
         self._count = 0
 
     def add(self, batch: RecordBatch) -> None:
@@ -124,6 +124,8 @@ class TimeFieldCheck:
             if name in self._seen_names or len(self._seen_names) == _TIME_FIELDS_MAX:
                 continue
             text = json.loads(match[1]).strip()
+            if record.row is not None and (parts := split_date(text)) and parts[0].may_be_code:
+                continue  # The survey of its column has found no dates.
             is_readable = parse_range_time(text) is not None and not has_unclear_zone(text)
             if not is_readable or is_rounded(text):
                 self._seen_names.add(name)
@@ -148,8 +150,8 @@ class TimeFieldCheck:
                         f"searchable {TIMESTAMP}, or --text {shlex.quote(path)} to import the "
                         "field as it is",
                     )
-        if self._only_time_error is not None:
-            raise self._only_time_error
+        if self._error is not None:
+            raise self._error
 
     def _add_time(self, record: SourceRecord, value: bytes, *, is_readable: bool) -> None:
         for keys, raw in walk_fields(record.message):
@@ -160,9 +162,8 @@ class TimeFieldCheck:
             self._report(path, problem)
             if record.row is None and not is_readable:
                 self._unreadable[path] = f"{value.decode()} on line {record.line}"
-                may_be_number = is_rounded(json.loads(value))
-                if not (self._only_time_error or may_be_number or _has_readable_time(record)):
-                    self._only_time_error = self._source.error(
+                if self._error is None and _needs_option(record, value):
+                    self._error = self._source.error(
                         None,
                         f"the field {path!r} {problem}, or add --text {shlex.quote(path)} to "
                         "import the field as it is",
@@ -174,6 +175,13 @@ class TimeFieldCheck:
         if path not in self._reported_paths and len(self._reported_paths) < _TIME_FIELDS_MAX:
             self._reported_paths.add(path)
             self._source.warn(f"the field {path!r} {problem}")
+
+
+def _needs_option(record: SourceRecord, unreadable: bytes) -> bool:
+    """Another spelling may stand beside a readable time, as in CloudTrail's records."""
+    if _ISO_TIME.match(unreadable):  # Anybody would expect a range to find it.
+        return True
+    return not is_rounded(json.loads(unreadable)) and not _has_readable_time(record)
 
 
 def _has_readable_time(record: SourceRecord) -> bool:
