@@ -37,7 +37,8 @@ def test_pure_modules_import_only_pure_modules():
     }
     uuid_for_its_type_only = ("replog.client.arguments.values", "uuid")
     constant_table_of_zones = ("replog.query.zones", "zoneinfo")
-    assert impure == {uuid_for_its_type_only, constant_table_of_zones}
+    buffer_in_memory = ("replog.storage.reading.small_batches", "io")
+    assert impure == {uuid_for_its_type_only, constant_table_of_zones, buffer_in_memory}
     assert [name_of(path) for path in pure if CLOCK.search(path.read_text())] == []
 
 
