@@ -124,6 +124,17 @@ def test_clock_without_a_zone_is_in_the_zone_that_the_bound_names(bound):
     assert not holds("2026-02-01 00:00", f"={bound}")
 
 
+def test_zone_in_brackets_has_the_names_that_a_count_accepts():
+    assert holds("2026-02-01 09:00", "=2026-02-01T09:00-05:00[EST5EDT]")
+    assert holds("2026-07-01 09:00", "=2026-07-01T09:00-04:00[EST5EDT]")
+
+
+@pytest.mark.parametrize("name", ["CET", "Europe/Atlantis"])
+def test_offset_applies_if_the_zone_in_brackets_is_unclear(name):
+    assert holds("2026-07-01", f"=2026-07-01T00:00+02:00[{name}]")
+    assert holds("2026-06-30 22:00", f"=2026-07-01T00:00+02:00[{name}]")
+
+
 def test_last_day_of_the_calendar_can_be_a_bound():
     assert holds("9999-12-31T23:59:59Z", "<=9999-12-31")
     assert holds("9999-12-31", "=9999-12 Europe/Berlin")

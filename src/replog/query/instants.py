@@ -17,7 +17,7 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from replog.query.zones import AMBIGUOUS_ABBREVIATIONS, zone_of_time, zone_offset_s
+from replog.query.zones import AMBIGUOUS_ABBREVIATIONS, find_zone, zone_of_time, zone_offset_s
 
 _FRACTION_DIGITS: Final = 18
 SECOND: Final[int] = 10**_FRACTION_DIGITS
@@ -146,7 +146,8 @@ def parse_period(text: str) -> Period | None:
         clock = _to_instant((*parts[:_ZONE_PART], "", "", "", "", ""))
         if instant is None or clock is None:
             return None
-        zone = zone_of_time(text.partition("[")[2].removesuffix("]"))
+        name = text.partition("[")[2].removesuffix("]")
+        zone: tzinfo | None = find_zone(name) if name else None
         if zone is None:
             return instant_period(instant, offset=clock - instant)
         return instant_period(instant, zone=zone)

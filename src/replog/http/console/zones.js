@@ -1,4 +1,4 @@
-// The offsets of time zones by their names, as a node has them (`storage/search/zones.py`).
+// The offsets of time zones by their names, as a node has them (`query/zones.py`).
 
 const ABBREVIATIONS_BY_OFFSET_H = [
   [-10, 'HST'],
