@@ -209,6 +209,24 @@ def test_other_cells_show_that_a_possible_code_is_a_date(column, others):
     assert column(["10-SET-01", *others])[0] == "2001-09-10"
 
 
+@pytest.mark.parametrize("cell", ["10 OCT 26", "10. Okt 26", "10 OUT 2026", "10-OKTOBER-26"])
+def test_date_with_spaces_or_a_whole_month_is_no_code(column, cell):
+    assert column([cell]) == ["2026-10-10"]
+
+
+@pytest.mark.parametrize("name", ["Buchungstag", "Valuta", "Booked", "Posting", "Due", "TxnDt"])
+def test_date_column_of_a_bank_statement_holds_no_codes(read, name):
+    [message] = read(f"{name},Amount\n10-SEP-26,5.00\n")
+    assert json.loads(message)[name] == "2026-09-10"
+
+
+def test_possible_code_needs_another_name_if_the_format_is_taken(read):
+    content = "Date,Other\n03/04/2026,11-SEP-26\n"
+    with pytest.raises(InputError, match="put 'date' in its name"):
+        read(content, time_format="%d/%m/%Y")
+    assert read(content.replace("Other", "Other date"), time_format="%d/%m/%Y")
+
+
 def test_codes_that_resemble_dates_get_no_warning(warnings_of):
     assert not warnings_of("sku,item\n10-SET-01,10-SET-01\n10-SET-02,11-BOX-02\n7,12-CUP-03\n")
 

@@ -497,6 +497,13 @@ def test_column_of_times_without_a_year_needs_the_text_option(read, warnings_of)
     assert not warnings_of(content, text=("event.at",))
 
 
+@pytest.mark.parametrize("word", ["START", "GET", "Lunch Time"])
+def test_free_text_may_have_a_time_and_a_word_that_resembles_a_zone(warnings_of, word):
+    text = f"2024-01-27 14:00:01 {word}"
+    assert not warnings_of(json.dumps({"at": "2024-01-27T14:00:01Z", "message": text}))
+    assert not warnings_of(f"at,Title\n2024-01-27T14:00:01Z,{text}\n")
+
+
 def test_column_of_notes_may_have_a_time_in_an_unclear_zone(read):
     assert len(read(table("2024-01-27 14:00 CST", "call Ann", "no answer", "done"))) == 4
 

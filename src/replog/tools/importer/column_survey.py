@@ -56,6 +56,10 @@ _CODE_NAME: Final = re.compile(
     re.IGNORECASE,
 )
 """Such a column's `1.2.2000` is no date, and its `555 123` is no amount."""
+TEXT_NAME: Final = re.compile(
+    r"(?:name|title|subject|description|message|msg|body|comment|note|memo)s?\W*$", re.IGNORECASE
+)
+"""Such a field's `$5 off` is no amount, and its `14:00 START` has no zone."""
 _DATE_NAME: Final = re.compile(r"(?:(?<![a-z])date|datum|fecha)\W*$", re.IGNORECASE)
 """Such a column's `1.2.26` is no version."""
 _TIME_NAME: Final = re.compile(
@@ -64,7 +68,8 @@ _TIME_NAME: Final = re.compile(
 )
 """Such a column's `46105` is no quantity, unlike that of `Sales to date`."""
 _POSSIBLE_TIME_NAME: Final = re.compile(
-    r"date|dato|datum|fecha|time|day|^data\b|created|updated|posted|[ _](?:at|on|dt)$",
+    r"date|dato|datum|fecha|time|day|^data\b|created|updated|posted|posting|booked|settled"
+    r"|completed|^due\b|buchung|valuta|wertstellung|[ _](?:at|on|dt)\W*$|(?-i:[a-z](?:At|On|Dt))$",
     re.IGNORECASE,
 )
 """Such a column's `10-SET-01` is no article number."""

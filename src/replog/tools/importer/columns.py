@@ -14,7 +14,7 @@ import msgspec
 
 from replog.tools.importer.amounts import respell_amount
 from replog.tools.importer.clocks import CLOCKS, split_clock
-from replog.tools.importer.column_survey import ColumnSurvey, is_recent_date, nest
+from replog.tools.importer.column_survey import TEXT_NAME, ColumnSurvey, is_recent_date, nest
 from replog.tools.importer.dates import (
     DateOrder,
     DateReader,
@@ -195,7 +195,7 @@ def _choose_notations(
     for name, column in candidates.items():
         try:
             _refuse_day_numbers(column)
-            if not options.is_time_field(name):
+            if not (options.is_time_field(name) or TEXT_NAME.search(name)):
                 _refuse_incomplete_times(name, column)
             if column.has_dates(name):
                 _check_dates(column, date_readers[name])
@@ -235,8 +235,8 @@ def _refuse_possible_codes(name: str, column: ColumnSurvey, options: ImportOptio
     if date := column.find_possible_code(name):
         codes = ("%b", "%d") if date.first == date.month_name else ("%d", "%b")
         pattern = date.separator.join((*codes, "%y" if date.has_short_year else "%Y"))
-        # With --time, the format would also apply to that field.
-        remedy = "put 'date' in its name" if options.time else f"add --time-format '{pattern}'"
+        is_format_taken = options.time or options.time_format  # All columns share that option.
+        remedy = "put 'date' in its name" if is_format_taken else f"add --time-format '{pattern}'"
         raise ValueError(f"'{date}' may be a code or a date; if the column holds dates, {remedy}")
 
 

@@ -80,8 +80,13 @@ class WrittenDate(NamedTuple):
 
     @property
     def may_be_code(self) -> bool:
-        """Whether two of these apply: a short year, capitals, and a month that is not English."""
-        if (name := self.month_name) is None:
+        """Whether this can be an article number such as `10-SET-01`.
+
+        Such a number is one word with three letters, and has two of these signs: a short year,
+        capitals, and a month that is not English.
+        """
+        name = self.month_name
+        if name is None or len(name) > 3 or self.separator in {" ", "."}:
             return False
         signs = (self.has_short_year, name.isupper(), not is_english_month(name))
         return sum(signs) >= 2

@@ -12,8 +12,8 @@ from decimal import Decimal
 from typing import Final, NamedTuple
 
 from replog.query.numbers import parse_number, plain_form_of_string
-from replog.tools.importer.amounts import CellKind, read_amount
-from replog.tools.importer.column_survey import ColumnSurvey, amount_kinds
+from replog.tools.importer.amounts import AMOUNT_NAME, CellKind, read_amount
+from replog.tools.importer.column_survey import TEXT_NAME, ColumnSurvey, amount_kinds
 from replog.tools.importer.columns import ORIGINAL
 from replog.tools.importer.records import RecordBatch
 from replog.tools.importer.source import Source
@@ -39,7 +39,16 @@ _FORMATTED: Final = {
     CellKind.POINT, CellKind.COMMA, CellKind.EITHER_MARK, CellKind.UNCLEAR, CellKind.CENTS_OR_PAIR,
     CellKind.ODD_SIGN, CellKind.UNREADABLE,
 }  # fmt: skip
-_PLAIN: Final = {CellKind.WHOLE, CellKind.PLAIN, CellKind.PLAIN_OR_GROUPED}
+_FRACTIONS: Final = {CellKind.PLAIN, CellKind.PLAIN_OR_GROUPED}
+_PLAIN: Final = {CellKind.WHOLE, *_FRACTIONS}
+_POSSIBLE_LISTS: Final = {CellKind.UNCLEAR, CellKind.CENTS_OR_PAIR}
+_OTHER_NAME: Final = re.compile(
+    r"(?:(?<![a-z])|(?-i:(?=[A-Z])))"  # the start of a word, also in camel case
+    r"(?:id|port|cpu|cpuset|status|list|range|loc|location|pos|position|coord|coordinate"
+    r"|arg|command|replacement)s?$",
+    re.IGNORECASE,
+)
+"""Such a field's `80,443` is a list, and its `$1` is a variable."""
 _CENTS: Final = 100
 
 
@@ -52,7 +61,8 @@ class _Value(NamedTuple):
 class JsonAmountCheck:
     """Refuses a field of amounts that a table would have respelled, or refused as ambiguous.
 
-    A field that only displays a percentage or another field's number is accepted.
+    Free text, lists of numbers, and a field that only displays a percentage or another field's
+    number are accepted.
 
     Args:
         text_fields: the fields of `--text`. Neither they nor the fields in them are checked.
@@ -77,7 +87,11 @@ class JsonAmountCheck:
             if match[1] in formatted and len(self._keys) < _FIELDS_MAX:
                 key_start = joined.rfind(b'"', 0, match.start() - 1)
                 with suppress(ValueError):  # The colon may be the end of a string.
-                    self._keys.add(json.loads(joined[key_start : match.start()]))
+                    self._add_key(json.loads(joined[key_start : match.start()]))
+
+    def _add_key(self, key: str) -> None:
+        if not (TEXT_NAME.search(key) or _OTHER_NAME.search(key)):
+            self._keys.add(key)
 
     def finish(self, records: Iterable[RecordBatch]) -> None:
         """Raise `InputError` if a search would miss amounts.
@@ -129,7 +143,8 @@ class _Field:
         self.path = path
         self.example: str | None = None
         self._survey = ColumnSurvey(path)
-        self._is_for_display = False
+        self._is_percentage = False
+        self._repeats_number = False
 
     def add(self, batch: RecordBatch, indexes: Sequence[int], texts: Sequence[str]) -> None:
         """Add each text, which is in the record of `batch` with the corresponding index."""
@@ -139,21 +154,31 @@ class _Field:
         for index, text, is_formatted in zip(indexes, texts, _are_formatted(texts), strict=True):
             if is_formatted:
                 self.example = f"{text!r} on line {batch.lines[index]}"
-                self._is_for_display = text.endswith("%") or _has_number(
-                    batch.messages[index], text
-                )
+                self._is_percentage = text.endswith("%")
+                self._repeats_number = _has_number(batch.messages[index], text)
                 return
 
     def has_missed_amounts(self) -> bool:
         if self.example is None or not self._survey.has_numbers(self.path):
             return False
         amounts = self._survey.amounts
-        if self._is_for_display and _PLAIN.isdisjoint(amounts.examples):
+        kinds = set(amounts.examples)
+        if self._repeats_number and kinds.isdisjoint(_PLAIN):
+            return False
+        if self._is_percentage and kinds.isdisjoint(_FRACTIONS):
+            return False  # Kubernetes has either "25%" or a count in one field.
+        if self._holds_lists(kinds):
             return False
         try:
             return amounts.decimal_mark(self.path, ",", file_marks=(), given=None) is not None
         except ValueError:
             return True
+
+    def _holds_lists(self, kinds: set[CellKind]) -> bool:
+        """Return whether a value such as `1,2` shows that `10,11` is no amount either."""
+        if AMOUNT_NAME.search(self.path) or self._survey.amounts.currencies:
+            return False
+        return CellKind.COMMA_OR_PAIR in kinds and kinds & _FORMATTED <= _POSSIBLE_LISTS
 
 
 def _are_formatted(texts: Sequence[str]) -> Iterator[bool]:

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, islice
 from typing import Final
 
+from replog.tools.importer.column_survey import TEXT_NAME
 from replog.tools.importer.columns import ORIGINAL
 from replog.tools.importer.dates import has_unclear_zone, lacks_year, split_date
 from replog.tools.importer.fields import decode_fields, find_field, walk_fields
@@ -126,7 +127,8 @@ class TimeFieldCheck:
             text = json.loads(match[1]).strip()
             if record.row is not None and (parts := split_date(text)) and parts[0].may_be_code:
                 continue  # The survey of its column has found no dates.
-            is_readable = parse_range_time(text) is not None and not has_unclear_zone(text)
+            is_unclear = has_unclear_zone(text) and not TEXT_NAME.search(name.decode())
+            is_readable = parse_range_time(text) is not None and not is_unclear
             if not is_readable or is_rounded(text):
                 self._seen_names.add(name)
                 self._add_time(record, match[1], is_readable=is_readable)
