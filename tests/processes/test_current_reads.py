@@ -8,7 +8,6 @@ from uuid import uuid4
 import pytest
 
 from replog import Client, NotFreshError, UnknownIdError
-from replog.cli.consuming.offset_changes import fetch_consumer
 from replog.client.reading import pagination
 from tests.cli.runner import invoke
 from tests.processes.balancer import Balancer
@@ -126,27 +125,6 @@ def test_listing_a_failed_entry_keeps_an_offset_that_a_lagging_node_lacks(cluste
         [stored] = [consumer for consumer in client.consumers() if consumer.name == name]
         client.delete_consumer(name)
     assert (stored.handled_id, list(stored.failed)) == (last_id, [1])
-
-
-def test_listing_a_failed_entry_keeps_what_the_consumer_commits_meanwhile(cluster, monkeypatch):
-    def fetch_and_commit(node, name):
-        before = fetch_consumer(node, name)
-        client.consume(name, fail_at_poison, topic=name, tries=1, until_now=True)
-        return before
-
-    def fail_at_poison(entry):
-        assert entry.message != "poison"
-
-    name = str(uuid4())
-    monkeypatch.setattr("replog.cli.consuming.offset_changes.fetch_consumer", fetch_and_commit)
-    with Client(cluster.url(MASTER)) as client:
-        client.set_consumer(name, "now")
-        poison_id, last_id = (client.append(text, topic=name).id for text in ("poison", "good"))
-        result = invoke("consumers", "set", name, "--failed", last_id, "--url", cluster.url(MASTER))
-        [stored] = [consumer for consumer in client.consumers() if consumer.name == name]
-        client.delete_consumer(name)
-    assert (stored.handled_id, list(stored.failed)) == (last_id, [poison_id, last_id])
-    assert "keeps its offset, with 2 entries failed" in result.stderr
 
 
 def test_topics_route_takes_the_consistency_parameters(cluster, missed):

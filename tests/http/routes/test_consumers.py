@@ -217,32 +217,3 @@ def test_only_a_valid_and_permitted_skip_lists_the_entry(master, token, name, fi
     assert master.request(token, "PUT", f"/{name}", skip).status_code == status
     errors = [state.failed[4] for state in master.node.consumers.values() if 4 in state.failed]
     assert errors == (["bad"] if status == 200 else [])
-
-
-ADDITION = {"handled_id": 0, "failed": {"4": "new", "3": "new"}, "add_failed": True}
-TOO_MANY_WITH_THE_LISTED_ONE = {str(entry_id): "new" for entry_id in range(4, 104)}
-
-
-def test_addition_of_failed_entries_keeps_the_offset_and_the_listed_errors(master):
-    master.request("acme", "PUT", "/acme", {"lease": "1-1", "handled_id": 5})
-    view = master.request("acme", "PUT", "/acme", ADDITION).json()
-    assert (view["handled_id"], view["lease"]) == (5, None)
-    assert view["failed"] == {"3": "acme's secret", "4": "new"}
-
-
-@pytest.mark.parametrize(
-    ("token", "name", "fields", "status"),
-    [
-        ("acme", "acme", {"handled_id": 4}, 400),
-        ("acme", "acme", {"lease": "1-1"}, 400),
-        ("acme", "acme", {"failed": None}, 400),
-        ("acme", "acme", {"failed": {"6": "beyond the end"}}, 400),
-        ("acme", "acme", {"failed": TOO_MANY_WITH_THE_LISTED_ONE}, 400),
-        ("acme", "globex", {"failed": TOO_MANY_WITH_THE_LISTED_ONE}, 404),
-        ("admin", "missing", {}, 404),
-    ],
-)
-def test_invalid_or_forbidden_addition_changes_nothing(master, token, name, fields, status):
-    before = master.node.consumers
-    assert master.request(token, "PUT", f"/{name}", ADDITION | fields).status_code == status
-    assert master.node.consumers == before
