@@ -163,6 +163,15 @@ def test_dropped_topic_may_return_after_further_changes(world, run):
     assert run(["orders", "refunds", "fees"]) == ([], None)
 
 
+def test_deploy_that_drops_one_of_many_topics_can_be_rolled_back(world, run):
+    topics = ["orders", *(f"trial-{number}" for number in range(12))]
+    fill(world, 2, "refunds", "orders")
+    run([*topics, "refunds"])
+    fill(world, 1, "orders")
+    assert run(topics) == ([3], None)
+    assert run([*topics, "refunds"]) == ([], None)
+
+
 def test_entries_before_the_start_of_the_consumer_are_not_checked(world, run):
     fill(world, 2, "refunds", "orders")
     run("orders", if_new=2)
