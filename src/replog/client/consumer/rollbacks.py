@@ -2,14 +2,17 @@
 
 A rollback also removes the mark from the consumer's row. If the handler then raises, the row looks
 the same whether or not the handler has committed other work in between. Only the driver can tell.
+
+`sqlite3` would tell only a trace callback, and the program's own callback could not be restored.
 """
 
 from __future__ import annotations
 
-import sys
+import inspect
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
+from types import GetSetDescriptorType
 from typing import TypeAlias
 
 from replog.client.consumer.databases import DriverObject, Transaction, library_of
@@ -18,40 +21,23 @@ WorkCheck: TypeAlias = Callable[[], bool]
 """Returns whether the handler may have stored work outside the consumer's transaction."""
 
 _COMMITTING_METHODS = ("commit", "begin", "transaction")
-"""The last two return a block that commits when it ends."""
+"""The last two can return a block that commits when it ends."""
 
 
 def watching_rollbacks(transaction: Transaction) -> AbstractContextManager[WorkCheck]:
     """Watch the connection during one call of the handler, as far as its driver allows."""
     connection = transaction.driver_object
-    sqlite3 = sys.modules.get("sqlite3")
-    if sqlite3 is not None and isinstance(connection, sqlite3.Connection):
-        return _tracing_statements(connection)
     is_shared_by_threads = library_of(connection) in {"peewee", "playhouse"}
-    if is_shared_by_threads or not hasattr(connection, "__dict__"):
+    if is_shared_by_threads or not _has_own_attributes(connection):
         return nullcontext(lambda: False)
     return _recording_calls(connection)
 
 
-@contextmanager
-def _tracing_statements(connection: DriverObject) -> Iterator[WorkCheck]:
-    """Count the changes after the transaction's end. The methods of sqlite3 cannot be wrapped."""
-    changes_at_end: int | None = None
-
-    def trace(_statement: str) -> None:
-        nonlocal changes_at_end
-        if changes_at_end is None and not connection.in_transaction:
-            changes_at_end = connection.total_changes
-
-    def has_changed_after_end() -> bool:
-        return changes_at_end is not None and connection.total_changes > changes_at_end
-
-    connection.set_trace_callback(trace)
-    try:
-        yield has_changed_after_end
-    finally:
-        with suppress(connection.ProgrammingError):  # The handler may have closed the connection.
-            connection.set_trace_callback(None)
+def _has_own_attributes(connection: object) -> bool:
+    """A proxy shows the attributes of its target. A wrapper there would call itself forever."""
+    is_disguised = connection.__class__ is not type(connection)
+    descriptor = inspect.getattr_static(connection, "__dict__", None)
+    return isinstance(descriptor, GetSetDescriptorType) and not is_disguised
 
 
 @contextmanager
