@@ -103,7 +103,7 @@ def count(
     replog count --per topic --since 1d           the busiest topics of the last day
     replog count --per day --zone Europe/Berlin   by the day of storage
     replog count created_at --per month           by the time in a field
-    replog count action --json | jq .groups       one JSON object with all figures
+    replog count action --json | jq .groups       one JSON object with all counts
 
     A count is exact, or it fails. An entry counts once for each different value in an array.
     """

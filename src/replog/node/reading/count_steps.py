@@ -82,7 +82,8 @@ def count_lines(
 ) -> Tally:
     """Count the entries in `lines` by the field `grouping.path`, from `ids[0]` to `ids[-1]`."""
     assert grouping.path is not None, grouping
-    first, last = ids[0], ids[-1]
+    first = ids[0]
+    last = ids[-1]
     values: list[object] = []
     for piece in split_into_pieces(lines):
         messages = [line.message for line in _decode_lines(piece) if first <= line.id <= last]

@@ -150,9 +150,11 @@ class Lesson:
     def _add_step(self, caption: str) -> Step:
         """Show a new step, which continues from the picture of the scene's previous one."""
         if self._latest is None:
-            index, picture = 0, self._first_picture
+            index = 0
+            picture = self._first_picture
         else:
-            index, picture = self._latest.index + 1, self._latest.last_picture
+            index = self._latest.index + 1
+            picture = self._latest.last_picture
         self._latest = Step(self._scene_index, index, caption, picture)
         self._steps.append(self._latest)
         self._show_step(len(self._steps) - 1)
