@@ -80,5 +80,8 @@ def plan_nodes(
         word for n in numbers for word in ("--secondary", f"http://{HOST}:{port + n}")
     ]
     failover_flags = [] if failover == "off" else ["--failover", failover]
+    if failover_flags and any(secondary.is_late for secondary in nodes):
+        # By default, the first master would wait for the late nodes too.
+        failover_flags += ["--bootstrap-quorum", "majority"]
     quorum_flags = [] if quorum is None else ["--quorum", quorum]
     return [*nodes, node("master", 0, *secondary_flags, *failover_flags, *quorum_flags)]
