@@ -29,15 +29,17 @@ async def wait_until_complete(node):
 
 
 @pytest.mark.parametrize("failover", [pytest.param("new", marks=pytest.mark.slow), "off"])
-async def test_secondary_stays_incomplete_after_it_discards_a_corrupt_tail(
+async def test_secondary_with_a_corrupt_tail_stays_incomplete_across_restarts(
     nodes, tmp_path, failover
 ):
+    """A voter keeps a tail that was committed, and any other secondary discards it."""
     nodes.failover = failover
     await write_and_stop(nodes)
     [segment] = (tmp_path / "s1/segments").iterdir()
     segment.write_bytes(segment.read_bytes().partition(b"three")[0])
     node = (await nodes.secondary("s1")).node
-    await until(lambda: not node.health().damage, "the tail is truncated")
+    if failover == "off":
+        await until(lambda: not node.health().damage, "the tail is truncated")
     incomplete = node.incomplete_log()
     assert (incomplete.is_damaged, incomplete.intact_id, incomplete.committed_id) == (True, 2, 3)
     assert node.readiness()
@@ -45,6 +47,7 @@ async def test_secondary_stays_incomplete_after_it_discards_a_corrupt_tail(
         await nodes.stop("s1")
         node = (await nodes.secondary("s1")).node
         assert node.incomplete_log().is_damaged
+        assert bool(node.health().damage) is (failover == "new")
         assert node.readiness()
     assert (await nodes.secondary("s2")).node.incomplete_log() is None
     await nodes.master("s1", "s2")
