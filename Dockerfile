@@ -1,18 +1,18 @@
 # One image for every role: `docker run … replog serve --role secondary`, `… verify /data`.
-FROM python:3.12-slim AS build
+FROM python:3.15-slim AS build
 RUN python -m venv --without-pip /opt/replog
 COPY requirements/runtime.txt requirements/drivers.txt /tmp/
 RUN pip --python /opt/replog/bin/python install --no-cache-dir --disable-pip-version-check \
       --require-hashes -r /tmp/runtime.txt -r /tmp/drivers.txt
-COPY src/replog /opt/replog/lib/python3.12/site-packages/replog
+COPY src/replog /opt/replog/lib/python3.15/site-packages/replog
 # COPY keeps the modes of the checkout, which only its owner may be able to read.
 RUN printf '%s\n' '#!/opt/replog/bin/python' 'from replog.__main__ import main' 'main()' \
       >/opt/replog/bin/replog \
  && chmod +x /opt/replog/bin/replog \
- && chmod -R a+rX /opt/replog/lib/python3.12/site-packages/replog \
- && /opt/replog/bin/python -m compileall -q /opt/replog/lib/python3.12/site-packages/replog
+ && chmod -R a+rX /opt/replog/lib/python3.15/site-packages/replog \
+ && /opt/replog/bin/python -m compileall -q /opt/replog/lib/python3.15/site-packages/replog
 
-FROM python:3.12-slim
+FROM python:3.15-slim
 # The uid is fixed, so that you can chown a volume or a bind mount to it. A named volume
 # inherits the owner of /data when it is first used.
 RUN groupadd --gid 10001 replog \

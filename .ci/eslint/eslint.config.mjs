@@ -1,4 +1,4 @@
-// The rules of `make check-js`. ESLint stays at version 9, the last that runs on Debian 12's Node.js 18.
+// The rules of `make check-js`.
 
 import js from '@eslint/js'
 import globals from 'globals'

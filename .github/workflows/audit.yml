@@ -15,6 +15,7 @@ jobs:
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-python@v6
       - run: sh requirements/audit.sh
         env:
           REPLOG_REQUIRE_AUDIT: "1"

@@ -17,6 +17,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # The tests of upgrades run earlier releases.
+      - uses: actions/setup-python@v6
       - run: make check
       - run: make test
 
@@ -28,6 +29,7 @@ jobs:
       contents: write
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-python@v6
       - run: make deb ARCH=amd64
       - run: make deb ARCH=arm64
       - run: .venv/bin/python -m pip wheel --no-deps --wheel-dir dist .

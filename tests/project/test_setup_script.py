@@ -14,11 +14,11 @@ from replog.config.loading import load_settings
 from tests.project.source import ROOT
 
 OLD_PYTHON = """#!/bin/sh
-case "$1" in --version) echo "Python 3.9.2" ;; *) exit 1 ;; esac
+case "$1" in --version) echo "Python 3.14.2" ;; *) exit 1 ;; esac
 """
 PYTHON_WITHOUT_VENV = """#!/bin/sh
 case "$*" in
-  --version) echo "Python 3.11.2" ;;
+  --version) echo "Python 3.15.1" ;;
   *ensurepip*) exit 1 ;;
 esac
 """
@@ -46,23 +46,23 @@ def run_setup(tmp_path, python, **variables):
     return done.stderr.splitlines()
 
 
-@pytest.mark.parametrize(("python", "found"), [(None, "no python3"), (OLD_PYTHON, "Python 3.9.2")])
+@pytest.mark.parametrize(("python", "found"), [(None, "no python3"), (OLD_PYTHON, "Python 3.14.2")])
 def test_missing_or_old_python_prints_an_install_command(tmp_path, python, found):
     error, line = run_setup(tmp_path, python)
-    assert error.startswith(f"make setup: Python 3.11 or newer is needed, found: {found}. ")
-    assert line == "    sudo apt-get install -y python3 python3-venv"
+    assert error.startswith(f"make setup: Python 3.15 or newer is needed, found: {found}. ")
+    assert line == "    uv python install 3.15"
 
 
 def test_missing_venv_module_prints_an_install_command(tmp_path):
     assert run_setup(tmp_path, PYTHON_WITHOUT_VENV) == [
-        "make setup: Python 3.11.2 is installed, but its venv module is missing. Install it with:",
-        "    sudo apt-get install -y python3-venv",
+        "make setup: Python 3.15 is installed, but its venv module is missing. Install it with:",
+        "    sudo apt-get install -y python3.15-venv",
     ]
 
 
 def test_unsuitable_chosen_python_is_named(tmp_path):
     assert run_setup(tmp_path, OLD_PYTHON, PYTHON="python3") == [
-        "make setup: PYTHON=python3 is not Python 3.11 or newer, or lacks the venv module"
+        "make setup: PYTHON=python3 is not Python 3.15 or newer, or lacks the venv module"
     ]
 
 
