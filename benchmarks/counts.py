@@ -19,7 +19,7 @@ from pathlib import Path
 from random import Random
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import psycopg
 
@@ -45,8 +45,6 @@ _POSTGRES_SETTINGS = (
     *("max_parallel_workers_per_gather=0", "jit=off"),
 )
 _COUNT_TIMEOUT_S = 600
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,7 +119,7 @@ class Costs(NamedTuple):
     postgres: float
 
 
-def _timed(pid: int, action: Callable[[], _Result]) -> tuple[float, _Result]:
+def _timed[Result](pid: int, action: Callable[[], Result]) -> tuple[float, Result]:
     started_s = process_cpu_s(pid)
     result = action()
     return 1000 * (process_cpu_s(pid) - started_s), result

@@ -13,12 +13,12 @@ import time
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeAlias, cast
+from typing import TYPE_CHECKING, Self, cast
 
 import uvloop
 
 if TYPE_CHECKING:
-    Pipe: TypeAlias = Connection[object, object]
+    type Pipe = Connection[object, object]
 
 REQUEST = b"GET /logs/stream HTTP/1.1\r\nhost: localhost\r\n\r\n"
 DEADLINE_S = 30.0

@@ -150,7 +150,7 @@ class Client:
                 if not self._unsent:
                     return True  # the script skips this round
             self._unsent = self._unsent[self.socket.send(self._unsent) :]
-        except (StopIteration, ConnectionError):
+        except StopIteration, ConnectionError:
             return False
         except BlockingIOError:
             pass

@@ -20,7 +20,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from benchmarks.machine import CpuTimes, inspect_machine
 from benchmarks.peers import ROOT, BenchmarkError, programs, report, slow_disk
@@ -34,7 +33,6 @@ from replog.common.process import stop_signals
 
 CLIENTS = [1, 32, 256]
 
-T = TypeVar("T")
 System = Callable[..., Cluster]
 """A system creates a cluster from a directory and an optional `wrapper`."""
 
@@ -113,7 +111,7 @@ def _systems(peers: dict[str, Program]) -> list[System]:
     return [partial(Replog, REPLOG), *(partial(PEERS[name], peers[name]) for name in peers)]
 
 
-def _with_clusters(
+def _with_clusters[T](
     systems: Sequence[System],
     options: argparse.Namespace,
     measure_rounds: Callable[[list[Cluster], argparse.Namespace], T],

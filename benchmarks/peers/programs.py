@@ -96,7 +96,7 @@ def find(requirement: Requirement, directories: Sequence[Path]) -> Program:
 def _version_of(path: Path) -> str | None:
     try:
         output = subprocess.check_output([path, "--version"], text=True, timeout=30)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     match = re.search(r"\d+(\.\d+)+", output)
     return match[0] if match else None

@@ -169,7 +169,7 @@ def _decode_batches(data: bytes) -> bool:
     try:
         lenient = scan_run(data, after=GENESIS, log_id=LOG, last_time=b"")
         run = verify_run(data, after=GENESIS, log_id=LOG, last_time=b"", strict=True)
-    except (BadBatch, FormatError):
+    except BadBatch, FormatError:
         return False
     if lenient.fault is not None or lenient.stop != run.stop or run.stop.offset != len(data):
         raise WrongResult(f"the strict scan found {run}, but the lenient one found {lenient}")

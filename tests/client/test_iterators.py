@@ -80,7 +80,7 @@ async def test_async_iterator_progresses_although_every_request_outlasts_a_timeo
         async with asyncio.timeout(DEADLINE_S):
             while len(received) < 4:
                 try:
-                    item = await asyncio.wait_for(anext(items), 0.001)  # noqa: TID251 - documented
+                    item = await asyncio.wait_for(anext(items), 0.001)
                     received.append(item)
                 except TimeoutError:
                     has_timed_out.set()

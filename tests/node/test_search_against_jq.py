@@ -433,7 +433,7 @@ def test_backup_searches_and_erasures_agree_with_jq(tmp_path, monkeypatch, seed)
     searches = [random_search(random) for _ in range(SEARCHES // 4)]
     answers = ask_jq(messages, [search.jq for search in searches], tmp_path)
     erasable = ask_jq(messages, [search.as_written or search.jq for search in searches], tmp_path)
-    assert 0 < sum(map(set.__ne__, answers, erasable)) < len(searches) / 2
+    assert 0 < sum(map(set.__ne__, answers, erasable, strict=True)) < len(searches) / 2
     lock_directory(PosixFilesystem(), "data").close()
     for start in range(0, len(messages), 20):
         stored_node.append(*messages[start : start + 20])

@@ -347,7 +347,6 @@ def test_processes_are_stopped_with_sigterm(capfd):
     assert capfd.readouterr().err == ""
 
 
-@pytest.mark.skipif(not hasattr(os, "waitid"), reason="needs os.waitid (Python 3.13 on macOS)")
 def test_a_process_that_ends_between_two_signals_keeps_its_exit_status(monkeypatch):
     def signal_and_wait(process, number):
         send_signal(process, number)

@@ -40,7 +40,7 @@ from tests.simulator.clock import seconds
 if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
 
-Job = Generator[int, None, None]
+Job = Generator[int]
 
 RETRY_INTERVAL = seconds(WRITE_RETRY_INTERVAL_S)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from replog.core.messages import (
     Acknowledgement,
@@ -27,8 +27,6 @@ from replog.transport.dialer import dial
 
 LOG = LogId("log-of-the-test")
 TIME_MS = 1_700_000_000_000
-
-T = TypeVar("T")
 
 
 def batch(
@@ -115,7 +113,7 @@ class FakeMaster:
     async def send_frame(self, frame: bytes) -> None:
         await self._connection.send(frame)
 
-    async def expect(self, kind: type[T]) -> T:
+    async def expect[T](self, kind: type[T]) -> T:
         """Return the next message other than a heartbeat. It must be of this kind."""
         message = await _next(self._connection, self._codec)
         assert isinstance(message, kind), message

@@ -10,11 +10,9 @@ import asyncio
 import threading
 from collections.abc import Callable
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from tests.support.proxy_streams import DirectionFaults, Stream, reset
-
-T = TypeVar("T")
 
 
 class ProxiedConnection:
@@ -185,7 +183,7 @@ class Proxy:
         self._server = await loop.create_server(lambda: _Dialler(self), "127.0.0.1", 0)
         self.url = f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 
-    def do(self, action: Callable[[], T]) -> T:
+    def do[T](self, action: Callable[[], T]) -> T:
         """Run `action` on the network's event loop and return its result."""
         return self._network.do(action)
 
@@ -300,7 +298,7 @@ class Network:
         self.proxies.append(proxy)
         return proxy
 
-    def do(self, action: Callable[[], T]) -> T:
+    def do[T](self, action: Callable[[], T]) -> T:
         """Run `action` on this network's event loop and return its result."""
 
         async def run() -> T:

@@ -120,7 +120,7 @@ class Stream:
                 if event.kind == "message":
                     assert event.id is not None
                     ids.append(event.id)
-        except (EOFError, ConnectionResetError):
+        except EOFError, ConnectionResetError:
             return ids
 
     def ids_to_the_bye(self) -> tuple[list[int], dict[str, object]]:
@@ -156,7 +156,7 @@ class Stream:
         try:
             while True:
                 self._receive_body()
-        except (EOFError, ConnectionResetError):
+        except EOFError, ConnectionResetError:
             return self._body
 
     def _body_until(self, delimiter: bytes) -> bytes:

@@ -6,9 +6,6 @@ import asyncio
 import os
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 TIME_SCALE = float(os.environ.get("REPLOG_TEST_TIME_SCALE", "1"))
 """Multiplies the real deadlines that tests must meet. Raise it on a very slow machine."""
@@ -32,7 +29,7 @@ FIRST_PAUSE_S = 0.02
 LAST_PAUSE_S = 0.1
 
 
-def wait_until(
+def wait_until[T](
     condition: Callable[[], T | None],
     what: str,
     *,
@@ -56,7 +53,7 @@ def wait_until(
     return result
 
 
-async def within_deadline(awaitable: Awaitable[T]) -> T:
+async def within_deadline[T](awaitable: Awaitable[T]) -> T:
     """Return the result of `awaitable`, or raise TimeoutError after `DEADLINE_S`."""
     async with asyncio.timeout(DEADLINE_S):
         return await awaitable

@@ -43,7 +43,7 @@ def submit(
 ) -> JsonResponse:
     try:
         form = form_class({**json.loads(request.body), **path})
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return JsonResponse({"detail": "The body must be a JSON object."}, status=400)
     if not form.is_valid():
         return JsonResponse({"detail": "A field is invalid.", "fields": form.errors}, status=400)

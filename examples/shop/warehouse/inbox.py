@@ -139,7 +139,7 @@ def receive(
         while not stop.is_set():
             try:
                 receiver.run(client, topic, accept_missing_history, stop)
-            except (OperationalError, InternalError):  # The database is down, or read-only.
+            except OperationalError, InternalError:  # The database is down, or read-only.
                 # The client itself waits only after a successful start.
                 logging.getLogger(__name__).exception("%s waits for the database", receiver.name)
                 close_old_connections()

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
-from typing import Generic, TypeVar
 
 from replog.client.errors import (
     ClientError,
@@ -53,8 +52,6 @@ the id of the master that stored the entry."""
 ACKS_WAIT_S = 30.0
 """How long each later poll for acknowledgements waits. Proxies often time out after 60 s."""
 
-A = TypeVar("A", Appended, AppendedMany)
-
 
 @dataclass(slots=True)
 class AcceptingMaster:
@@ -79,7 +76,7 @@ class AcceptingMaster:
 
 
 @dataclass(slots=True)
-class AppendOperation(Generic[A]):
+class AppendOperation[A: (Appended, AppendedMany)]:
     """One append, from its first request until its write concern is met.
 
     Attributes:

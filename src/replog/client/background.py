@@ -7,11 +7,8 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import TypeAlias, TypeVar
 
-T = TypeVar("T")
-
-Work: TypeAlias = Callable[[], Coroutine[object, None, None]]
+type Work = Callable[[], Coroutine[object, None, None]]
 
 caller_activity: ContextVar[Callable[[], object]] = ContextVar("replog_caller", default=object)
 """Set while an asynchronous iterator loads a page. The function's result changes as long as the
@@ -22,7 +19,7 @@ _tasks: set[asyncio.Task[None]] = set()
 """An event loop refers to its tasks only weakly."""
 
 
-def run_blocking(coroutine: Coroutine[object, None, T]) -> T:
+def run_blocking[T](coroutine: Coroutine[object, None, T]) -> T:
     """Run a coroutine of a `Client`. It never suspends, so it finishes in one step."""
     try:
         coroutine.send(None)

@@ -13,18 +13,15 @@ from contextvars import copy_context
 from itertools import chain
 from operator import length_hint
 from types import TracebackType
-from typing import Generic, Self, TypeAlias, TypeVar
+from typing import Self
 from weakref import WeakMethod
 
 from replog.client.background import caller_activity, run_blocking
 from replog.client.errors import ClosedError
 from replog.client.results import Entry, EntryPage
 
-L = TypeVar("L")
-T = TypeVar("T")
-
-_ExceptionOrType: TypeAlias = type[BaseException] | BaseException
-_Traceback: TypeAlias = TracebackType | None
+type _ExceptionOrType = type[BaseException] | BaseException
+type _Traceback = TracebackType | None
 
 
 def _thrown_exception(kind: _ExceptionOrType, value: object, trace: _Traceback) -> BaseException:
@@ -34,9 +31,9 @@ def _thrown_exception(kind: _ExceptionOrType, value: object, trace: _Traceback) 
     return kind.with_traceback(trace or kind.__traceback__)
 
 
-async def _with_end_marker(
-    pages: AsyncGenerator[list[T], None],
-) -> AsyncGenerator[list[T] | None, None]:
+async def _with_end_marker[T](
+    pages: AsyncGenerator[list[T]],
+) -> AsyncGenerator[list[T] | None]:
     """Yield `pages` and then None, which tells their end from a generator that was cut short."""
     async with aclosing(pages):
         async for page in pages:
@@ -44,7 +41,7 @@ async def _with_end_marker(
     yield None
 
 
-class _PageBuffer(Generic[T]):
+class _PageBuffer[T]:
     """The current page of an iteration.
 
     Attributes:
@@ -53,7 +50,7 @@ class _PageBuffer(Generic[T]):
         is_finished: the last page was loaded, or the caller closed the iteration.
     """
 
-    def __init__(self, pages: AsyncGenerator[list[T], None]) -> None:
+    def __init__(self, pages: AsyncGenerator[list[T]]) -> None:
         self._pages = _with_end_marker(pages)
         self._is_loading = False
         self.current: tuple[list[T], Iterator[T]] = [], iter([])
@@ -110,14 +107,14 @@ class _WithCursor:
 # --- asyncio ------------------------------------------------------------------------------------
 
 
-class AsyncItems(AsyncGenerator[T, None]):
+class AsyncItems[T](AsyncGenerator[T]):
     """Iterates over the items of pages. A cancelled wait for an item loses nothing.
 
     A separate task loads each page. If a cancellation ended the request too, a caller with a short
     timeout would never finish a slow request, or leave a frozen node.
     """
 
-    def __init__(self, pages: AsyncGenerator[list[T], None]) -> None:
+    def __init__(self, pages: AsyncGenerator[list[T]]) -> None:
         self._buffer = _PageBuffer(pages)
         self._loading: asyncio.Task[None] | None = None
         self._is_caller_waiting = False
@@ -186,7 +183,7 @@ class AsyncReading(_WithCursor, AsyncItems[Entry]):
 # --- threads ------------------------------------------------------------------------------------
 
 
-def iterate_blocking(pages: AsyncGenerator[L, None]) -> Generator[L, None, None]:
+def iterate_blocking[L](pages: AsyncGenerator[L]) -> Generator[L]:
     """Turn an asynchronous iterator of a `Client` into a blocking one."""
 
     async def next_page() -> L | None:
@@ -199,7 +196,7 @@ def iterate_blocking(pages: AsyncGenerator[L, None]) -> Generator[L, None, None]
         run_blocking(pages.aclose())
 
 
-def _alternate_loads_and_pages(buffer: _PageBuffer[T]) -> Iterator[Iterator[T]]:
+def _alternate_loads_and_pages[T](buffer: _PageBuffer[T]) -> Iterator[Iterator[T]]:
     """Yield the iterators from which `chain` takes the items, without a Python call for each.
 
     Each load runs inside an empty iterator, where an exception ends neither this generator nor the
@@ -214,12 +211,12 @@ def _alternate_loads_and_pages(buffer: _PageBuffer[T]) -> Iterator[Iterator[T]]:
         raise
 
 
-class BlockingItems(chain[T], Generator[T, None, None]):
+class BlockingItems[T](chain[T], Generator[T]):
     """Iterates over the items of a `Client`'s pages."""
 
     _buffer: _PageBuffer[T]
 
-    def __new__(cls, pages: AsyncGenerator[list[T], None]) -> Self:
+    def __new__(cls, pages: AsyncGenerator[list[T]]) -> Self:
         buffer = _PageBuffer(pages)
         items = chain.from_iterable(_alternate_loads_and_pages(buffer))
         # `items` ends early if a signal handler raises between two pages.

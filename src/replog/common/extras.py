@@ -58,7 +58,7 @@ def _checkout_requirements(extra: str) -> list[str]:
     try:
         settings = tomllib.loads(_PROJECT_FILE.read_text("utf-8"))["tool"]["setuptools"]
         names = settings["dynamic"]["optional-dependencies"][extra]["file"]
-    except (OSError, KeyError, tomllib.TOMLDecodeError):
+    except OSError, KeyError, tomllib.TOMLDecodeError:
         return []
     return [argument for name in names for argument in ("-r", str(_PROJECT_FILE.parent / name))]
 

@@ -67,10 +67,9 @@ class PlainFormatter(logging.Formatter):
 _STANDARD_RECORD_ATTRIBUTES = frozenset(logging.makeLogRecord({}).__dict__) | {
     "message",
     "asctime",
-    "taskName",
     PER_REQUEST,
 }
-"""The attributes of a record that are not written as fields. Python 3.12 added `taskName`."""
+"""The attributes of a record that are not written as fields."""
 
 
 class JsonFormatter(logging.Formatter):

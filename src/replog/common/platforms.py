@@ -18,12 +18,9 @@ import signal
 import stat
 import sys
 import threading
-from collections.abc import Iterable
+from collections.abc import Buffer, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, NoReturn
-
-if TYPE_CHECKING:
-    from typing_extensions import Buffer
+from typing import NoReturn
 
 if sys.platform == "win32":
     import msvcrt

@@ -67,7 +67,7 @@ def check_stdout_open() -> None:
     """
     try:
         descriptor = sys.stdout.fileno()
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return  # Stdout has no descriptor, as in tests.
     if is_broken_pipe(descriptor):
         raise BrokenPipeError

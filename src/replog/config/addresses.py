@@ -53,7 +53,7 @@ def replace_wildcard_host(url: str, name: str) -> str:
     try:
         parts = urlsplit(url)
         addresses = socket.getaddrinfo(parts.hostname, None, flags=socket.AI_NUMERICHOST)
-    except (OSError, ValueError):  # The host is a name, or is invalid.
+    except OSError, ValueError:  # The host is a name, or is invalid.
         return url
     is_wildcard = addresses[0][4][0] in {"0.0.0.0", "::"}  # noqa: S104 - compared
     return base_url(parts.scheme, name, parts.port) if is_wildcard else url

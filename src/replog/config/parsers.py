@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from string import ascii_letters
-from typing import TypeVar
 
 from replog.common.durations import (
     DAY_S,
@@ -12,8 +11,6 @@ from replog.common.durations import (
 )
 from replog.common.text import CONSUMER_NAME_PATTERN
 from replog.core.write_concern import WriteConcern
-
-T = TypeVar("T")
 
 MIB = 1024 * 1024
 AGE_S_MIN = 600
@@ -25,7 +22,7 @@ _BYTES_PER_UNIT |= {"kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30}
 _BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 
 
-def choice_parser(*values: T) -> Callable[[str], T]:
+def choice_parser[T](*values: T) -> Callable[[str], T]:
     by_text = {str(value).lower(): value for value in values}
 
     def parse(text: str) -> T:
@@ -112,7 +109,7 @@ def parse_consumer_names(text: str) -> tuple[str, ...]:
     return tuple(sorted(names))
 
 
-def optional_parser(parse: Callable[[str], T]) -> Callable[[str], T | None]:
+def optional_parser[T](parse: Callable[[str], T]) -> Callable[[str], T | None]:
     return lambda text: None if text.lower() == "none" else parse(text)
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import MISSING, dataclass, field, fields
 from types import EllipsisType
-from typing import Literal, TypeVar, cast
+from typing import Literal, cast
 
 from replog.config.addresses import (
     parse_host_names,
@@ -35,9 +35,6 @@ from replog.config.parsers import (
     size_parser,
 )
 from replog.core.write_concern import WriteConcern
-
-T = TypeVar("T")
-
 
 ENVIRONMENT_PREFIX = "REPLOG_"
 
@@ -100,7 +97,7 @@ _FLAG_NAME_OVERRIDES = {"secondaries": "--secondary"}
 """The flags that differ from their setting's name. `--secondary` is given once per secondary."""
 
 
-def _setting(
+def _setting[T](
     *,
     parse: Callable[[str], T],
     expects: str,
@@ -114,7 +111,7 @@ def _setting(
     return cast("T", field(default=value, metadata=metadata))
 
 
-def _choice_setting(
+def _choice_setting[T](
     *, choices: tuple[T, ...], help: str, default: T | EllipsisType = ..., metavar: str = ""
 ) -> T:
     """Declare a field of `Settings` whose value is one of `choices`."""

@@ -87,7 +87,7 @@ class CertificateAuthority:
             certificate.verify_directly_issued_by(self.certificate)
             names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
             key = _parse_key(pem)
-        except (ValueError, InvalidSignature, x509.ExtensionNotFound):
+        except ValueError, InvalidSignature, x509.ExtensionNotFound:
             return False
         renewal_time = certificate.not_valid_after_utc - RENEW_BEFORE
         return (
@@ -138,7 +138,7 @@ class CertificateRenewer:
 def _start_certificate(
     name: x509.Name, key: ec.EllipticCurvePrivateKey, lifetime: timedelta, *, is_ca: bool
 ) -> x509.CertificateBuilder:
-    """Return a builder with the extensions that strict verification, as in Python 3.13, needs."""
+    """Return a builder with the extensions that Python's strict verification needs."""
     now = datetime.now(UTC)
     usage = x509.KeyUsage(
         digital_signature=not is_ca,
@@ -190,7 +190,7 @@ def _parse_key(pem: bytes) -> _PrivateKey:
     problem = "the private key is damaged, encrypted, or neither EC nor RSA"
     try:
         key = serialization.load_pem_private_key(pem, None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise ValueError(problem) from None  # The library's message may quote the key.
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
         raise ValueError(problem)  # noqa: TRY004 - the file is wrong, not the argument

@@ -368,7 +368,7 @@ class Certificate:
         _require_pem(key, data[-1], "PRIVATE KEY")
         try:
             client = _client_that_trusts(data[0], checks_name=False)
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             _refuse(cert, "a certificate in it is damaged")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         try:

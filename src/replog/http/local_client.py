@@ -22,7 +22,7 @@ async def request(
             response = await _exchange(port, method, path, body)
         head, _, content = response.partition(b"\r\n\r\n")
         status = int(head.split(b" ", 2)[1])
-    except (OSError, TimeoutError, ValueError, IndexError):
+    except OSError, TimeoutError, ValueError, IndexError:
         return 0, None
     try:
         return status, json.loads(content)

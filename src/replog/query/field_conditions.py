@@ -12,7 +12,7 @@ from datetime import UTC, tzinfo
 from decimal import Decimal
 from functools import cached_property
 from operator import ge, gt, le, lt
-from typing import Final, TypeAlias
+from typing import Final
 
 from replog.query.instants import (
     DATE_CHARS_MAX,
@@ -31,7 +31,7 @@ from replog.query.instants import (
 from replog.query.numbers import parse_number, plain_form, plain_form_of_string
 from replog.query.operators import Operator
 
-JsonValue: TypeAlias = "tuple[tuple[str, JsonValue], ...] | list[JsonValue] | str | bool | None"
+type JsonValue = tuple[tuple[str, JsonValue], ...] | list[JsonValue] | str | bool | None
 """A decoded value. An object is a tuple of pairs, because a key can occur twice, and a number is
 a `JsonNumber`."""
 

@@ -79,7 +79,7 @@ def _quick_values_at(path: str, messages: Iterable[str]) -> list[object]:
     for position, message in enumerate(messages):
         try:
             decode(message)
-        except (msgspec.DecodeError, ValueError, RecursionError):
+        except msgspec.DecodeError, ValueError, RecursionError:
             values[position:] = [_REFUSED]
         if len(values) != position + 1:
             values[position:] = [values[position:]]

@@ -16,7 +16,7 @@ from datetime import UTC, date, datetime, timedelta, tzinfo
 from functools import lru_cache
 from itertools import filterfalse
 from operator import itemgetter
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 from replog.query.field_conditions import JsonNumber, time_in_seconds
 from replog.query.numbers import plain_form, plain_form_of_string
@@ -35,7 +35,7 @@ _KEYWORDS: Final[Mapping[object, str]] = {
     **dict.fromkeys((None, "null"), "null"),
 }
 
-GroupKey: TypeAlias = str | int
+type GroupKey = str | int
 
 
 class TooManyGroupsError(Exception):
@@ -100,7 +100,7 @@ class Grouping:
     def _interval_key(self, time_s: float) -> int | None:
         try:
             return self.interval_start(int(time_s))
-        except (ValueError, OverflowError):  # In this zone, the year is 0 or 10000.
+        except ValueError, OverflowError:  # In this zone, the year is 0 or 10000.
             return None
 
     def interval_start(self, time_s: int) -> int:

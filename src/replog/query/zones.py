@@ -61,5 +61,5 @@ def find_zone(name: str) -> ZoneInfo | None:
 def _load_zone(name: str) -> ZoneInfo | None:
     try:
         return ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         return None

@@ -678,7 +678,7 @@ def parse_log_record(line: str) -> LogRecord | None:
         text = f"{clock} {level:<7} {fields['node']}  {printable(fields['message'])}"
         if fields.get("event") == START_FAILED:
             text = f"replog: {fields['message']}"
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
     if trace := fields.get("trace"):
         text += f"\n{trace}"

@@ -32,7 +32,7 @@ class MissingTailFile:
                 return None
             with closing(self._filesystem.open(self._path, writable=False)) as file:
                 return msgspec.json.decode(file.read_at(0, _FILE_BYTES_MAX), type=MissingTail)
-        except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+        except OSError, msgspec.DecodeError, UnicodeDecodeError:
             return MissingTail(NO_ENTRY, is_damaged=False)
 
     def store(self, tail: MissingTail | None) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing, suppress
 from posixpath import join
-from typing import Final, TypeVar
+from typing import Final
 
 from replog.core.errors import OutOfSpaceError
 from replog.storage.files import Filesystem, is_disk_full
@@ -30,8 +30,6 @@ RESUME_FREE_BYTES: Final = 64 * 1024
 """A shortage ends only once this much is free, so that the node does not flap on a full disk."""
 _FIRST_RELEASE_BYTES: Final = 8 * 1024
 _HOLE_FILL_BYTES: Final = 64 * 1024
-
-_Result = TypeVar("_Result")
 
 
 class SpaceReserve:
@@ -69,7 +67,7 @@ class SpaceReserve:
         else:
             self.shortage = ""
 
-    def write_outside(self, write: Callable[[], _Result]) -> _Result:
+    def write_outside[Result](self, write: Callable[[], Result]) -> Result:
         """Call `write`, which must not use the reserve or space that was released from it.
 
         Raises: OutOfSpaceError, and whatever `write` raises.
@@ -82,7 +80,7 @@ class SpaceReserve:
             self._record_shortage(error)
             raise
 
-    def write_within(self, write: Callable[[], _Result], *, keep_bytes: int = 0) -> _Result:
+    def write_within[Result](self, write: Callable[[], Result], *, keep_bytes: int = 0) -> Result:
         """Call `write`, and shrink the reserve down to `keep_bytes` while the disk is too full.
 
         `write` must be repeatable after an OutOfSpaceError. Space is released in small steps,

@@ -63,7 +63,7 @@ def read_tail(segment_set: SegmentSet, segment: Segment) -> TrimmedTail | None:
         trailer = parse_trailer(trailer_line + newline)
         prev = bytes.fromhex(trailer.hash.decode())
         time_ms = parse_time(trailer.time)
-    except (OSError, ValueError, MalformedLineError):
+    except OSError, ValueError, MalformedLineError:
         return None
     if follow_chain(prev, data) != head.hash:
         return None

@@ -3,11 +3,10 @@
 import dataclasses
 import importlib
 import json
-import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Annotated, Any
+from typing import Annotated, Any, TypeAliasType
 
 import msgspec
 import pydantic
@@ -17,7 +16,7 @@ from pydantic import Field, PlainSerializer, SecretStr, TypeAdapter, WrapSeriali
 from pydantic.dataclasses import dataclass
 from pydantic_core import core_schema
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, load_only, mapped_column
-from typing_extensions import TypeAliasType, TypedDict
+from typing_extensions import TypedDict
 
 from replog.client.arguments.values import message_to_text
 
@@ -74,7 +73,7 @@ class ModelSerializer:
 @dataclass
 class Recursive:
     card: Masked
-    previous: "Recursive | None" = None
+    previous: Recursive | None = None
 
 
 class User(pydantic.BaseModel):
@@ -178,8 +177,6 @@ def test_value_that_pydantic_cannot_dump_is_refused():
 
 
 def test_dataclass_of_pydantic_1_omits_what_it_excludes_and_keeps_its_decimals():
-    if sys.version_info >= (3, 14):
-        pytest.skip("needs Python 3.13 or older (for Pydantic 1)")
     v1 = importlib.import_module("pydantic.v1")
 
     class Account(v1.BaseModel):

@@ -243,7 +243,9 @@ def test_every_code_point_has_the_canonical_form_in_both_encoders():
 @pytest.mark.parametrize("count", [0, 1, 7, 8, 30])
 def test_entry_lines_match_entry_line(count):
     messages = [encode_message(f"100%b, %d%% {number}") for number in range(count)]
-    assert entry_lines(95, messages) == b"".join(map(entry_line, range(95, 200), messages))
+    assert entry_lines(95, messages) == b"".join(
+        map(entry_line, range(95, 200), messages, strict=False)
+    )
 
 
 def test_encode_messages_matches_encode_message_and_refuses_a_lone_surrogate():

@@ -151,7 +151,7 @@ def test_partial_repair_keeps_the_remaining_bytes_despite_read_errors():
             Repairer(log).repair(
                 log.damage[0], ORIGINAL.payload(second.before, second.span.last_id)
             )
-        except (BadBatch, StorageError):
+        except BadBatch, StorageError:
             assert log.damage
         is_over = filesystem.choose_read(Call("read", "")) != 0
         if is_over:

@@ -57,7 +57,7 @@ def test_parser_accepts_a_history_saved_on_windows():
         ([FIRST, FIRST], "line 2: a `nodes` record is allowed only on the first line"),
         ([FIRST, "", APPEND], "line 2: the line is empty"),
         ([FIRST, "{"], "line 2: "),
-        ([FIRST, '{"x":' + "[" * 100_000], "line 2: "),  # too deep, or truncated on Python 3.14
+        ([FIRST, '{"x":' + "[" * 100_000], "line 2: "),  # too deep or truncated
         ([FIRST, '{"op":"delete"}'], "line 2: Invalid value 'delete' - at `$.op`"),
         ([FIRST, APPEND | {"value": 1}], "line 2: Object contains unknown field `value`"),
         ([FIRST, APPEND | {"w": 0}], "line 2: Expected `int` >= 1 - at `$.w`"),

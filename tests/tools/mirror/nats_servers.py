@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import subprocess
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import quote
 
 import nats
@@ -18,8 +18,6 @@ from nats.js.errors import APIError
 from replog.testing import free_ports
 from tests.support.signals import send_signal
 from tests.support.waiting import DEADLINE_S, wait_until
-
-T = TypeVar("T")
 
 STREAM = "orders"
 USER, PASSWORD = "mirror", "se@cr/t"
@@ -110,7 +108,7 @@ class NatsServers:
         def has_leader():
             try:
                 self.call_jetstream(lambda stream: stream.account_info())
-            except (nats.errors.Error, OSError):
+            except nats.errors.Error, OSError:
                 return False
             return True
 
@@ -144,7 +142,7 @@ class NatsServers:
         """Return the stream's last sequence number, or 0 while it has no leader."""
         try:
             return self.call_jetstream(lambda stream: stream.stream_info(STREAM)).state.last_seq
-        except (nats.errors.Error, APIError, OSError):
+        except nats.errors.Error, APIError, OSError:
             return 0
 
     def wait_for(self, count, explain=str):

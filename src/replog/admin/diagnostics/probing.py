@@ -320,7 +320,7 @@ def is_restored(member: ProbedNode) -> bool:
     try:
         with member.connect() as node:
             log = fetch_origins(node)
-    except (CommandError, replog.ClientError):
+    except CommandError, replog.ClientError:
         return False
     oldest_log_id = next(iter(log.origins), log.log_id)
     return oldest_log_id != member.health.first_log_id  # A take-over keeps the first id.

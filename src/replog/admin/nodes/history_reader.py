@@ -44,7 +44,7 @@ class HistoryReader:
                 log = fetch_origins(self._node)
                 if needs_end and health.role != "master" and health.voting is None:
                     health = self._node.client.status().master or health
-            except (CommandError, replog.ClientError):
+            except CommandError, replog.ClientError:
                 self.close()
                 # A wrong URL or token fails at once.
                 if (is_first and not has_responded) or time.monotonic() >= deadline:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Self
 from urllib.parse import urlsplit
 
 import replog
@@ -48,8 +48,6 @@ _EXIT_CODE_BY_STATUS = {
     422: ExitCode.USAGE,
 }
 """The exit code for each HTTP error status. Other statuses use `ExitCode.ENVIRONMENT`."""
-
-T = TypeVar("T")
 
 
 class NodeUnreachableError(CommandError):
@@ -216,7 +214,7 @@ class Endpoints:
         print_note(f"{url} is unreachable: continuing with {other.url}")
         return NodeClient(self, [other.url, *self.urls], CONNECT_TIMEOUT_S)
 
-    def query(self, query: Callable[[NodeClient], T]) -> T:
+    def query[T](self, query: Callable[[NodeClient], T]) -> T:
         """Run `query` at a given node, or at a secondary if a local cluster's master is stopped.
 
         The fallback is reported on stderr.
@@ -225,7 +223,7 @@ class Endpoints:
         try:
             with node:
                 return query(node)
-        except (NodeUnreachableError, OutcomeUnknownError):
+        except NodeUnreachableError, OutcomeUnknownError:
             other = find_local_secondary(self, node.url)
             if other is None:
                 raise
@@ -374,7 +372,7 @@ class NodeClient:
             raise OutcomeUnknownError(f"{text}: try again in a moment", ExitCode.NO_NODE_REACHABLE)
         raise self.to_command_error(outcome.error) from outcome.error
 
-    def fetch(self, path: str, body_type: type[T], *, within_s: float = REQUEST_TIMEOUT_S) -> T:
+    def fetch[T](self, path: str, body_type: type[T], *, within_s: float = REQUEST_TIMEOUT_S) -> T:
         """Return the decoded response to a GET request. Raises: CommandError."""
         return decode_report(self.request("GET", path, within_s=within_s), body_type)
 
@@ -398,9 +396,9 @@ class NodeClient:
         try:
             response = self.request("GET", "/health", within_s=FALLBACK_TIMEOUT_S)
             nodes.record_members(decode_status(response))
-        except (NodeUnreachableError, OutcomeUnknownError):
+        except NodeUnreachableError, OutcomeUnknownError:
             return False
-        except (CommandError, replog.ClientError):
+        except CommandError, replog.ClientError:
             return True  # The command's own request reports the problem.
         nodes.offer_health(response, self.client.connections.clock())
         return True
@@ -428,7 +426,7 @@ class NodeClient:
         """Like `confirm_up_to_date`, but return False if the node responds with an error."""
         try:
             self.confirm_up_to_date(topic)
-        except (NodeUnreachableError, OutcomeUnknownError):
+        except NodeUnreachableError, OutcomeUnknownError:
             raise
         except CommandError:
             return False

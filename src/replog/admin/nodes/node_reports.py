@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import replog
 from replog.common.exit_codes import CommandError, ExitCode
@@ -16,13 +16,12 @@ from replog.common.exit_codes import CommandError, ExitCode
 if TYPE_CHECKING:
     from replog.client.wire import NodeResponse
 
-T = TypeVar("T")
 
 _decoding_lock = threading.Lock()
 """msgspec inspects a type on first use, and crashes if two threads do that at once."""
 
 
-def decode_report(response: NodeResponse, body_type: type[T]) -> T:
+def decode_report[T](response: NodeResponse, body_type: type[T]) -> T:
     """Decode a JSON body. Raises: CommandError if it does not match `body_type`."""
     from replog.client.wire import decode_json
 

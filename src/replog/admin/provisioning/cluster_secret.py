@@ -69,7 +69,7 @@ def parse_secret(data: bytes) -> ClusterSecret:
         parse_tokens(files[TOKEN_FILE], path=SECRET_FILE)
         for url in secret.nodes:
             parse_node_url(url)
-    except (msgspec.DecodeError, ValueError, ConfigurationError):
+    except msgspec.DecodeError, ValueError, ConfigurationError:
         fail(
             f"stdin is not a complete {SECRET_FILE}: add <{SECRET_FILE} to the command, with the "
             "file that `replog init` wrote",

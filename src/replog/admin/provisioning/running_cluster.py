@@ -53,11 +53,12 @@ async def _wait_for_node(listener: socket.socket, context: ssl.SSLContext) -> st
         # The token is not compared, because it may have been rotated since the secret was written.
         expected = f"POST {EXCHANGE_PATH} ".encode()
         host = writer.get_extra_info("peername")[0]
-        # Python 3.11 prints a traceback if a connection's task ends as cancelled.
-        with suppress(OSError, EOFError, asyncio.CancelledError):
-            if await reader.readexactly(len(expected)) == expected:
-                hosts.put_nowait(host.removeprefix("::ffff:"))
-        writer.transport.abort()
+        try:
+            with suppress(OSError, EOFError):
+                if await reader.readexactly(len(expected)) == expected:
+                    hosts.put_nowait(host.removeprefix("::ffff:"))
+        finally:
+            writer.transport.abort()
 
     with closing(await asyncio.start_server(read_request, sock=listener, ssl=context)):
         try:

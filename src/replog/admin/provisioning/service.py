@@ -127,7 +127,7 @@ def check_permissions() -> None:
             capture_output=True,
             check=True,
         )
-    except (PermissionError, subprocess.CalledProcessError):
+    except PermissionError, subprocess.CalledProcessError:
         directories = shlex.join([sys.prefix, str(Path(__file__).parents[3])])
         fail(
             f"the user {USER} cannot run this installation. Run `chmod -R a+rX {directories}`, "

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
-from typing import TypeAlias
 
 from replog.client.arguments.values import to_plain_str
 from replog.common.durations import parse_period
 
-TimeArgument: TypeAlias = str | date | timedelta
+type TimeArgument = str | date | timedelta
 """A time as a caller gives it: an aware datetime, an RFC 3339 time, a date, or an age such as a
 timedelta, "15m" or "7d"."""
 
@@ -36,7 +35,7 @@ def format_time(value: object, name: str = "a time") -> str:
         raise TypeError(f'{name} must be a datetime or a str such as "7d", got {value!r}')
     try:
         return (datetime.now(UTC) - timedelta(seconds=parse_period(value))).isoformat()
-    except (ValueError, OverflowError):  # The text is not an age, or reaches back before year 1.
+    except ValueError, OverflowError:  # The text is not an age, or reaches back before year 1.
         return to_plain_str(value)
 
 

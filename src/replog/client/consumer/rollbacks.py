@@ -13,11 +13,10 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from types import GetSetDescriptorType
-from typing import TypeAlias
 
 from replog.client.consumer.databases import DriverObject, Transaction, library_of
 
-WorkCheck: TypeAlias = Callable[[], bool]
+type WorkCheck = Callable[[], bool]
 """Returns whether the handler may have stored work outside the consumer's transaction."""
 
 _COMMITTING_METHODS = ("commit", "begin", "transaction")

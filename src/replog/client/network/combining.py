@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Hashable, Sequence
 from dataclasses import replace
-from typing import TypeAlias
 
 from replog.client.errors import ClosedError
 from replog.client.transport import Fetch
@@ -33,7 +32,7 @@ GROUP_BYTES_MAX = 64 * 1024
 _STATUSES_ABOUT_ONE_ENTRY = frozenset({400, 403, 413, 422})
 """After these refusals nothing is stored, and the other appends may succeed alone."""
 
-_SharedOutcome: TypeAlias = NodeResponse | TransportFailure | None
+type _SharedOutcome = NodeResponse | TransportFailure | None
 """One caller's part of a shared request. If it has none, the caller sends its own request."""
 
 

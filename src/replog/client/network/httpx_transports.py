@@ -140,7 +140,7 @@ class BlockingSender:
             request.extensions["trace"] = partial(self._trace, duplicates)
             response = self._client.send(request, stream=True)
 
-        async def read_chunks() -> AsyncGenerator[bytes, None]:
+        async def read_chunks() -> AsyncGenerator[bytes]:
             chunks = response.iter_bytes()
             while True:
                 with self._using_transport(httpx2.ReadError):

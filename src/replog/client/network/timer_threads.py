@@ -1,7 +1,7 @@
 """Timers for a `Client` that are cheap to start, and leave no idle thread behind at a fork.
 
-Python 3.12 and later warn if a process forks while it has several threads. A program that starts no
-thread itself must not get that warning because it has just made a request.
+Python warns if a process forks while it has several threads. A program that starts no thread
+itself must not get that warning because it has just made a request.
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ def start_timer(
     """Call `callback` in another thread after `delay_s`, or sooner if `is_needed` returns False.
 
     Args:
-        may_log: use a `threading.Thread`, although the caller then waits until it runs. Before
-            Python 3.13, any other thread that logs stays in `threading.enumerate()` forever.
+        may_log: use a `threading.Thread`, although the caller then waits until it runs. Any
+            other thread that logs gets no name, so a fork would take it for the application's.
 
     Raises:
         RuntimeError: no thread can be started.

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import CancelledError, ThreadPoolExecutor
 from itertools import chain
 from time import monotonic
-from typing import Final, TypeVar
+from typing import Final
 
 SMALL_BYTES_MAX: Final = 32 * 1024
 """Parsing a body of this size costs about as much as handing it to a thread."""
@@ -30,8 +30,6 @@ TURN_S: Final = 0.02
 _ITEMS_PER_CHECKPOINT: Final = 128
 _PAUSE_S_MAX: Final = 1.0
 """The longest wait for the event loop. A loop that has stopped would never end the wait."""
-
-T = TypeVar("T")
 
 
 class ParserThread:
@@ -57,7 +55,7 @@ class ParserThread:
     def _end_inline_turn(self) -> None:
         self._inline_turn_ends_at = None
 
-    async def run(self, parse: Callable[[], T]) -> T:
+    async def run[T](self, parse: Callable[[], T]) -> T:
         """Return the result of `parse`. If the caller is cancelled, it stops at a `checkpoint`."""
         job = _Job(asyncio.get_running_loop())
         try:
@@ -75,7 +73,7 @@ class _Job:
         self._is_cancelled = False
         self._loop_has_run = threading.Event()
 
-    def run(self, parse: Callable[[], T]) -> T:
+    def run[T](self, parse: Callable[[], T]) -> T:
         _current.job = self
         self.turn_ends_at = monotonic() + TURN_S
         return parse()
@@ -111,7 +109,7 @@ def checkpoint() -> None:
         job.pause()
 
 
-def with_checkpoints(items: Sequence[T]) -> Iterator[T]:
+def with_checkpoints[T](items: Sequence[T]) -> Iterator[T]:
     """Iterate over items that each take too little time to be worth a `checkpoint` of their own."""
     if len(items) <= _ITEMS_PER_CHECKPOINT:
         return iter(items)

@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping
 from itertools import accumulate
-from typing import Final, TypeVar
+from typing import Final
 
 from replog.core.types import NO_EPOCH, EntryId
 from replog.node.monitoring.status import Health, MetricsSample, NodeEvent, Percentiles, Role
@@ -330,8 +330,5 @@ def _medians(replications: Mapping[str, LatencyHistogram]) -> dict[str, float]:
     return {url: percentiles.p50 for url, percentiles in by_url.items() if percentiles is not None}
 
 
-_Item = TypeVar("_Item")
-
-
-def _select_newer(items: Iterable[_Item], is_newer: Callable[[_Item], bool]) -> list[_Item]:
+def _select_newer[Item](items: Iterable[Item], is_newer: Callable[[Item], bool]) -> list[Item]:
     return [item for item in items if is_newer(item)]

@@ -358,7 +358,7 @@ def parse_required_fields(
     try:
         members = msgspec.convert(required_fields.get("members"), Members)
         encoded = encode_members(members)[:-1]
-    except (msgspec.ValidationError, UnicodeEncodeError):
+    except msgspec.ValidationError, UnicodeEncodeError:
         return tuple(required_fields), None
     if encoded not in rest:
         return tuple(required_fields), None

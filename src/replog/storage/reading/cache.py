@@ -5,30 +5,26 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from threading import Lock
-from typing import Generic, TypeVar
-
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
 
 
-class SizedCache(Generic[_Key, _Value]):
+class SizedCache[Key, Value]:
     """Keeps the most recently used values whose sizes add up to at most `bytes_max`."""
 
-    def __init__(self, bytes_max: int, size_of: Callable[[_Value], int]) -> None:
+    def __init__(self, bytes_max: int, size_of: Callable[[Value], int]) -> None:
         self._bytes_max = bytes_max
         self._size_of = size_of
         self._lock = Lock()
-        self._values: OrderedDict[_Key, tuple[_Value, int]] = OrderedDict()
+        self._values: OrderedDict[Key, tuple[Value, int]] = OrderedDict()
         self._bytes = 0
 
-    def get(self, key: _Key) -> _Value | None:
+    def get(self, key: Key) -> Value | None:
         with self._lock:
             if key not in self._values:
                 return None
             self._values.move_to_end(key)
             return self._values[key][0]
 
-    def put(self, key: _Key, value: _Value) -> None:
+    def put(self, key: Key, value: Value) -> None:
         """Store `value`, unless `key` is already present. Values must not grow afterwards."""
         size = self._size_of(value)
         with self._lock:

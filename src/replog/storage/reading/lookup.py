@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain, starmap
-from typing import Self, TypeVar
+from typing import Self
 
 import msgspec
 
@@ -50,14 +50,12 @@ _ENTRY_START_PATTERN = re.compile(rb'\{"id":([0-9]+),"message":')
 PARSE_ERRORS = (BadBatch, MalformedLineError, IncompleteBatch, ValueError)
 """What parsing raises if bytes have changed since they were verified."""
 
-_Result = TypeVar("_Result")
-
 
 class SegmentReplaced(Exception):
     """The segment was truncated or replaced during the read, and must be looked up again."""
 
 
-def retry_if_replaced(attempt: Callable[[], _Result]) -> _Result:
+def retry_if_replaced[Result](attempt: Callable[[], Result]) -> Result:
     """Call `attempt`, and retry if a truncation or repair replaces the segment that it reads."""
     while True:
         try:

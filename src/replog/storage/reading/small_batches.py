@@ -102,7 +102,9 @@ def _with_mixed_topics(
     entries: bytes, encoded_topics: bytes, first: int, last: int, ending: bytes
 ) -> bytes:
     topics = parse_topics(encoded_topics, first, last)
-    lines = map(add, split_entries(entries), topic_fields_of_batch(topics, first, last))
+    lines = map(
+        add, split_entries(entries), topic_fields_of_batch(topics, first, last), strict=True
+    )
     return ending.join([*lines, b""])
 
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from functools import partial
 from hashlib import md5
 from threading import Timer
-from typing import Final, Protocol, TypedDict, TypeVar, cast
+from typing import Final, Protocol, TypedDict, cast
 
 import botocore.session
 from botocore.config import Config
@@ -28,8 +28,6 @@ from urllib3.exceptions import HTTPError
 
 from replog.common.text import mask_url_credentials
 from replog.core.errors import ArchivedObjectError, BucketError
-
-T = TypeVar("T")
 
 RETRY_FOR_S: Final = 90.0
 """How long a failed request is repeated. botocore's own attempts can end within a second."""
@@ -197,7 +195,7 @@ class Bucket:
     def _locate(self, key: str) -> dict[str, str]:
         return {"Bucket": self._name, "Key": self._prefix + key}
 
-    def _request(self, verb: str, key: str, send: Callable[[], T]) -> T:
+    def _request[T](self, verb: str, key: str, send: Callable[[], T]) -> T:
         """Call `send`, and repeat it during a short outage."""
         failures: list[float] = []
         while True:

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import dropwhile, islice
 from threading import Thread
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from replog.core.errors import ArchivedObjectError, BucketError
 from replog.core.types import NO_ENTRY, EntryId
@@ -31,8 +31,6 @@ from replog.storage.segments import VERIFY_STEP_BYTES
 from replog.tools.backup.bucket import Bucket
 from replog.tools.backup.offsets import OFFSETS_FILE_NAME
 from replog.tools.backup.view import SegmentRange, last_trailer
-
-T = TypeVar("T")
 
 TRANSFERS_MAX: Final = 4
 """How many segments are uploaded or downloaded at once. Each one is held in memory."""
@@ -70,7 +68,7 @@ def part_start(stored_bytes: int, size: int) -> int:
     return stored_bytes >> bits << bits
 
 
-def _start_transfer(transfer: Callable[[], T]) -> Future[T]:
+def _start_transfer[T](transfer: Callable[[], T]) -> Future[T]:
     """Run a request in a daemon thread. An executor would delay Ctrl-C until its retries end."""
     future: Future[T] = Future()
 

@@ -112,7 +112,7 @@ def load_offsets(filesystem: Filesystem, directory: str) -> OffsetSnapshot | Non
             file.close()
         if sha256(bytes(stored.snapshot)).hexdigest() == stored.sha256:
             return msgspec.json.decode(stored.snapshot, type=OffsetSnapshot)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         pass
     except OSError as error:
         raise to_storage_error(error, f"{path} cannot be read") from error

@@ -124,7 +124,7 @@ def _search_stored_line(search: TextSearch, line: bytes) -> list[Trace] | None:
             return [trace for trace in _entry_texts(entry) if search.matches(trace.content)]
         if line.startswith(_METADATA_PREFIXES):
             return _search_metadata_line(search, line)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         pass
     return None
 

@@ -49,7 +49,7 @@ class RowBatch:
         return len(self.rows)
 
     def __iter__(self) -> Iterator[TableRow]:
-        return map(TableRow, self.lines, self.rows, self.follow_empty_rows)
+        return map(TableRow, self.lines, self.rows, self.follow_empty_rows, strict=True)
 
     def __getitem__(self, part: slice[int | None, int | None, None]) -> RowBatch:
         return RowBatch(self.lines[part], self.rows[part], self.follow_empty_rows[part])

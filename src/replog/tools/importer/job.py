@@ -250,7 +250,7 @@ class ImportJob:
         try:
             with monitor.watch_for_stalls():
                 relay.run()
-        except (BadRowError, replog.RequestError):
+        except BadRowError, replog.RequestError:
             # A wrong topic, token or write concern must not block the corrected command.
             # With --resume, however, the state may have the only copy of the records.
             if has_input and is_first_attempt and relay.rows_relayed == 0:

@@ -199,7 +199,7 @@ def _values_in(message: bytes) -> Iterator[_Value]:
     """Yield the strings and numbers of a record. As in a search, an array adds no key to a path."""
     try:
         document = json.loads(message, parse_int=str, parse_float=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return
     pending: list[tuple[str, str, object]] = [("", "", document)]
     while pending:

@@ -56,7 +56,7 @@ def compact_json(text: str, *, allows_nan: bool = True) -> bytes | None:
             # msgspec also refuses the escape of a lone surrogate, which JSON allows.
             (_validator if allows_nan else _strict_validator).decode(text)
             return _STRING_OR_SPACE.sub(r"\1", text).encode()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -224,7 +224,7 @@ class ImportPlan:
                 known[indexes.start : indexes.stop] = b"\1" * len(indexes)
                 earlier_name = old.name
         if doubtful.earlier_name:
-            count = sum(map(operator.gt, file.find_known(doubtful), known))
+            count = sum(map(operator.gt, file.find_known(doubtful), known, strict=True))
             if count:
                 self._require_consent(
                     source,

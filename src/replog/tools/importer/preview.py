@@ -38,7 +38,7 @@ class ImportPreview:
             count += len(messages)
             _add_counts(file_topics, Counter(topics))
             missing = _FIRST_ENTRIES - len(first_entries)
-            first_entries += map(NewEntry, topics[:missing], messages)
+            first_entries += map(NewEntry, topics[:missing], messages, strict=False)
         _add_counts(self.topics, file_topics)
         self.first_entries = first_entries
         self.files.append(PreviewedFile(reader.source.name, reader.description, count))

@@ -30,7 +30,7 @@ def hash_records(batch: RecordBatch, topics: Sequence[str | None]) -> bytes:
     """
     prefixes = {topic: f"{topic or ''}\0".encode() for topic in set(topics)}
     identities = batch.messages if batch.table is None else _identify_rows(batch.table)
-    texts = map(operator.add, map(prefixes.__getitem__, topics), identities)
+    texts = map(operator.add, map(prefixes.__getitem__, topics), identities, strict=True)
     return b"".join([sha256(text).digest()[:HASH_BYTES] for text in texts])
 
 

@@ -178,7 +178,7 @@ class Source:
                 try:
                     is_gzip = file.peek(2).startswith(b"\x1f\x8b")
                     yield gzip.GzipFile(fileobj=file) if is_gzip else file
-                except (EOFError, zlib.error):
+                except EOFError, zlib.error:
                     self._check_unchanged(file)
                     raise
                 self._check_unchanged(file)

@@ -29,7 +29,7 @@ class TimeColumnReader:
         """Return the value of `@timestamp` for each text. Raises: RecordError."""
         timestamps: list[str] = []
         try:
-            timestamps.extend(map(self._read_one, texts, zone_cells))
+            timestamps.extend(map(self._read_one, texts, zone_cells, strict=True))
         except (ValueError, OverflowError) as error:
             raise RecordError(len(timestamps), str(error)) from error
         return timestamps

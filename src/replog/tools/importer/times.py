@@ -195,7 +195,7 @@ class TimeParser:
         self._assumptions = {}
         try:
             instant = self.parse(text, zone_cell).instant
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return None
         else:
             return None if self._assumptions else instant

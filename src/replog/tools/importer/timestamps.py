@@ -81,8 +81,8 @@ class Timestamper:
         for record in islice(batch, checked_count):
             self._warn_of_separate_clock(record)
         if batch.has(TIMESTAMP):
-            return list(map(self._replace_timestamp, batch, batch.fields, timestamps))
-        return list(map(_add_timestamp, batch.messages, timestamps))
+            return list(map(self._replace_timestamp, batch, batch.fields, timestamps, strict=True))
+        return list(map(_add_timestamp, batch.messages, timestamps, strict=True))
 
     def _replace_timestamp(
         self, record: SourceRecord, fields: RecordFields, timestamp: str

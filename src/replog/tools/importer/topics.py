@@ -26,7 +26,7 @@ class TopicTemplate:
         if not self._paths:
             return [self._format.format()] * len(batch)
         columns = [batch.texts(path, "--topic") for path in self._paths]
-        topics = list(map(self._format.format, *columns))
+        topics = list(map(self._format.format, *columns, strict=True))
         for topic in dict.fromkeys(topics):
             try:
                 validate_topic(topic)

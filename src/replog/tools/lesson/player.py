@@ -187,7 +187,7 @@ class Lesson:
         try:
             while not await self._try_scene(scene):
                 pass
-        except (TimeoutError, msgspec.ValidationError):
+        except TimeoutError, msgspec.ValidationError:
             self._add_step(TIMEOUT_CAPTION).is_timeout = True
         self._is_scene_over = True
         self._notify_pages()
@@ -255,7 +255,7 @@ class Lesson:
         self._changed.set()
         self._changed = asyncio.Event()
 
-    async def watch(self) -> AsyncGenerator[PageUpdate | None, None]:
+    async def watch(self) -> AsyncGenerator[PageUpdate | None]:
         """Yield the updates for one page, and None whenever a keepalive is due."""
         previous = None
         sent_count = 0

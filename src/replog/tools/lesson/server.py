@@ -84,10 +84,8 @@ class LessonServer:
                 head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
             await self._handle_request(writer, head)
             await writer.drain()
-        except (OSError, TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+        except OSError, TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError:
             pass  # the client disconnected or did not speak HTTP
-        except asyncio.CancelledError:
-            pass  # `replog up` is stopping; Python 3.11 would log the cancellation as an error
         finally:
             writer.close()
 

@@ -196,7 +196,7 @@ class Notary:
             self._warn_if_last_signed_entry_is_trimmed(tree, listing)
         try:
             await self._read_from_position(tree, listing)
-        except (_ChainChangedError, ChainVerificationError):
+        except _ChainChangedError, ChainVerificationError:
             await self._verify_all_entries(self._store.tree(), listing)
 
     def _warn_if_last_signed_entry_is_trimmed(self, tree: Tree, listing: SegmentListing) -> None:

@@ -203,7 +203,7 @@ def _choose_mode(modes: list[TlsMode], settings: dict[str, str]) -> TlsMode:
 
 
 def _create_tls_context(mode: TlsMode, settings: dict[str, str]) -> ssl.SSLContext:
-    # Since Python 3.13, the default context has strict checks that private authorities often fail.
+    # The default context has strict checks that private authorities often fail.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Anybody can get a certificate from a public authority, so only its name proves anything.
     context.check_hostname = mode is TlsMode.VERIFY_IDENTITY or (

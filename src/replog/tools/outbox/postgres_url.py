@@ -46,7 +46,7 @@ def parse_postgres_url(url: str) -> PostgresUrl:
         raise ValueError(_MALFORMED)
     try:
         address = conninfo_to_dict(f"postgresql://{match[1]}")
-    except (psycopg.Error, UnicodeError):
+    except psycopg.Error, UnicodeError:
         raise ValueError(_MALFORMED) from None
     settings = {name: str(value) for name, value in address.items()}
     # An unescaped @ or / moves part of the password into fields that errors quote.

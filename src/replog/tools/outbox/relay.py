@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from replog.client import (
     Acks,
@@ -58,8 +58,6 @@ RATE_LIMIT_REPORT_INTERVAL_S: Final = 60.0
 RATE_LIMIT_PAUSE_S_MAX: Final = STALL_S / 2
 GIVE_UP_AFTER_S = 10.0
 """How long `until_empty` retries a temporary error. It outlasts a failover."""
-
-T = TypeVar("T")
 
 
 class WriteConcernPendingError(ReplogError):
@@ -175,7 +173,7 @@ class Relay:
 
     # --- retries --------------------------------------------------------------------------------
 
-    def _retry(self, step: Callable[[], T]) -> T:
+    def _retry[T](self, step: Callable[[], T]) -> T:
         pause_s = RETRY_INTERVAL_S_MIN
         deadline = None
         while True:
@@ -322,7 +320,7 @@ class Relay:
     def _wait_for_write_concern(self, stored: _StoredBatch) -> bool:
         try:
             acks = self._fetch_acks(stored.appended)
-        except (UnknownIdError, TrimmedError, InDoubtError):
+        except UnknownIdError, TrimmedError, InDoubtError:
             # A restore or a failover may have dropped the batch, and given its ids to other
             # entries. After a trim, nobody can tell. The batch is appended again, with the same
             # key in case the log still has it.

@@ -141,7 +141,7 @@ def parse_retry_after_s(value: str, now: datetime) -> float:
         else:
             date = parsedate_to_datetime(value)
             seconds = (date.replace(tzinfo=date.tzinfo or UTC) - now).total_seconds()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0
     return min(max(seconds, 0.0), RETRY_AFTER_S_MAX)
 

@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import product
 from operator import attrgetter
-from typing import Final, Protocol, Self, TypeVar, TypeVarTuple
+from typing import Final, Protocol, Self
 
 import msgspec
 from msgspec.json import encode
@@ -28,9 +28,6 @@ from replog.http.bodies.json_text import (
     escape_invalid_utf8,
 )
 from replog.http.bodies.parser_thread import checkpoint
-
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 
 _DEPTH_MAX: Final = 100
 """How deeply values may nest. The protobuf libraries have the same limit."""
@@ -229,7 +226,7 @@ class _JsonMessage:
         value: msgspec.Raw = getattr(self._fields, name)
         return msgspec.Raw(default) if value == _NULL else value
 
-    def _decode(self, name: str, default: bytes, decode: Callable[[msgspec.Raw], T]) -> T:
+    def _decode[T](self, name: str, default: bytes, decode: Callable[[msgspec.Raw], T]) -> T:
         value = self._get(name, default)
         try:
             return decode(value)
@@ -306,7 +303,7 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes | RejectedReco
         raise ValueError("a field with log records is repeated, or is not inside scopeLogs")
 
 
-def _encode_or_reject(
+def _encode_or_reject[*Arguments, T](
     convert: Callable[[*Arguments], T], *arguments: *Arguments
 ) -> T | RejectedRecord:
     try:

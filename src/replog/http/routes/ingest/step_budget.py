@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from replog.http.problems import http_error
 
@@ -11,8 +11,6 @@ STEPS_MAX: Final = 400_000
 """This takes a few seconds at worst. A body can have ten times as many fields."""
 
 _BYTES_PER_STEP: Final = 512
-
-T = TypeVar("T")
 
 
 class StepBudget:
@@ -25,7 +23,7 @@ class StepBudget:
     def __init__(self) -> None:
         self._steps = 0
 
-    def count(self, items: Iterable[T]) -> Iterator[T]:
+    def count[T](self, items: Iterable[T]) -> Iterator[T]:
         for item in items:
             self._spend(1)
             yield item
