@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from replog.common.command_line import shell_command
 from replog.common.exit_codes import ExitCode, fail
-from replog.core.errors import DirectoryLockedError
+from replog.core.errors import DirectoryLockedError, StorageError
 from replog.server.cluster_plan import PlannedNode, plan_nodes
 from replog.storage.files import PosixFilesystem
 
@@ -84,10 +84,21 @@ def lock_files_of_running_nodes(nodes: Sequence[PlannedNode]) -> dict[str, str]:
     return {name: lock for name, lock in locks.items() if _is_locked(lock)}
 
 
-def has_log(nodes: Sequence[PlannedNode]) -> bool:
-    """Return whether any of `nodes` has a log from an earlier run."""
+def has_log_without_failover(nodes: Sequence[PlannedNode]) -> bool:
+    """Return whether an earlier run left a log whose failover is neither active nor pending."""
     segments = [os.path.join(node.data_dir, SEGMENTS_DIRECTORY) for node in nodes]
-    return any(os.path.isdir(path) and os.listdir(path) for path in segments)
+    has_log = any(os.path.isdir(path) and os.listdir(path) for path in segments)
+    return has_log and not any(map(_has_stored_failover, nodes))
+
+
+def _has_stored_failover(node: PlannedNode) -> bool:
+    from replog.storage.node_state import load_node_state
+
+    try:
+        state = load_node_state(PosixFilesystem(), os.path.join(node.data_dir, NODE_STATE_FILE))
+    except OSError, StorageError:  # The node reports this when it starts.
+        return False
+    return state is not None and state.has_failover
 
 
 def join_names(names: Iterable[str]) -> str:

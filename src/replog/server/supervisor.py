@@ -43,7 +43,7 @@ from replog.http.local_client import HOST, request
 from replog.server.cluster_plan import PlannedNode
 from replog.server.data_directories import (
     fail_if_running,
-    has_log,
+    has_log_without_failover,
     join_names,
     lock_files_of_running_nodes,
     remove_data,
@@ -220,7 +220,7 @@ class Supervisor:
             self._lesson_servers = self._open_lesson_servers(self._lesson)
         if self._is_fresh and (nodes := remove_data(self._data_dir)):
             print(f"deleted the data of {nodes} nodes in {self._data_dir}", flush=True)
-        if self._failover == "new" and has_log(self._nodes):
+        if self._failover == "new" and has_log_without_failover(self._nodes):
             self._failover = "off"  # `--failover new` does not apply to an existing log.
         # Blocked output must not stop this process from reading the nodes' logs and handling
         # signals.
@@ -496,9 +496,10 @@ class Supervisor:
                 return roles
             if time.monotonic() > deadline:
                 if is_waiting:
+                    first = min(self._nodes, key=lambda node: node.port)
                     print_note(
                         "not all nodes are voters yet, so failover may not work; "
-                        f"check with `{shell_command('members', url=self._nodes[0].url)}`"
+                        f"check with `{shell_command('members', url=first.url)}`"
                     )
                 return roles
             await asyncio.sleep(POLL_INTERVAL_S)
