@@ -2,18 +2,21 @@
 
 The copy is an overlay of the root directory, with its own processes and network. Changes stay in
 memory. `fake_systemctl.py` replaces systemd. This needs root on Debian or Ubuntu.
+The Python that runs the tests is at `PYTHON_PREFIX`, and the machine has no `python3.15` command.
 """
 
 from __future__ import annotations
 
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.waiting import DEADLINE_S
 
+PYTHON_PREFIX = "/opt/python-of-tests"
 SETUP_SCRIPT = """
 read pid rest </proc/self/stat
 ip link set lo up
@@ -25,6 +28,9 @@ mount --rbind /dev root/dev
 for name in root run tmp etc/systemd/system; do mount -t tmpfs -o mode=755 empty root/$name; done
 chmod 1777 root/tmp
 mkdir -p root/run/systemd/system root/run/fake
+mkdir -m 755 "root$2"
+mount --bind -o ro "$1" "root$2"
+rm -f root/usr/local/bin/python3.15 root/usr/bin/python3.15
 rm -f root/etc/hosts root/usr/sbin/policy-rc.d root/usr/local/bin/replog root/usr/bin/systemctl
 { echo "#!/usr/bin/python3 -IS"; cat fake_systemctl.py; } >root/usr/bin/systemctl
 chmod 755 root/usr/bin/systemctl
@@ -68,7 +74,7 @@ def disposable_machine(directory: Path) -> Iterator[Machine]:
     (directory / "root").mkdir()
     shutil.copy(Path(__file__).with_name("fake_systemctl.py"), directory)
     unshare = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child"]
-    command = [*unshare, "sh", "-ec", SETUP_SCRIPT]
+    command = [*unshare, "sh", "-ec", SETUP_SCRIPT, "setup", sys.base_prefix, PYTHON_PREFIX]
     with subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE, text=True) as init:
         try:
             yield Machine(int(init.stdout.readline()))
