@@ -12,6 +12,7 @@ import threading
 from base64 import b64encode
 from pathlib import Path
 
+import httpcore2
 import pytest
 
 from replog.client import AsyncClient, Client, UnreachableError
@@ -79,21 +80,22 @@ def test_node_that_stops_during_the_handshake_is_not_suspected_of_lacking_tls(ma
 def test_append_goes_to_the_next_node_after_a_reset_before_the_handshake(
     untrusted_url, monkeypatch
 ):
-    connect, reset_addresses = socket.create_connection, []
+    connect, reset_addresses = httpcore2.SyncBackend.connect_tcp, []
     with socket.create_server(("127.0.0.1", 0)) as listener:
         dying_address = listener.getsockname()
 
-        def connect_as_the_node_dies(address, *arguments, **options):
-            connection = connect(address, *arguments, **options)
+        def connect_as_the_node_dies(backend, host, port, **options):
+            address = (host, port)
+            connection = connect(backend, host, port, **options)
             if address == dying_address:
                 listener.close()  # The kernel resets the connections that were not yet accepted.
                 poller = select.poll()
-                poller.register(connection, select.POLLIN)
+                poller.register(connection.get_extra_info("socket"), select.POLLIN)
                 assert poller.poll(DEADLINE_S * 1000)
                 reset_addresses.append(address)
             return connection
 
-        monkeypatch.setattr(socket, "create_connection", connect_as_the_node_dies)
+        monkeypatch.setattr(httpcore2.SyncBackend, "connect_tcp", connect_as_the_node_dies)
         urls = [f"https://127.0.0.1:{dying_address[1]}", untrusted_url]
         with Client(urls, ca=CERTIFICATE) as client:
             assert client.append("x").id == 1
