@@ -300,6 +300,36 @@ def test_refusal_suggests_only_formats_that_read_the_value(timestamps, value, ex
     assert [timestamps(value, time_format=form)[0] for form in formats] == expected
 
 
+@pytest.mark.parametrize(
+    ("value", "form"),
+    [
+        ("01.03.2026 23:30:00", "%d.%m.%Y %T"),
+        ("01.03.2026 23:30", "%d.%m.%Y %R"),
+        ("01.03.2026 11:30:00 PM", "%d.%m.%Y %r"),
+        ("02.03.2026 13:30:00+09:00", "%d.%m.%Y %T%:z"),
+        ("2026-03-01T23:30:00", "%FT%T"),
+        ("03/01/26 23:30", "%D %k:%M"),
+        ("1 Mar 2026 11:30 pm", "%e %h %Y %l:%M %P"),
+        ("1.3.2026 23:30", "%-d.%-m.%Y %-H:%OM"),
+    ],
+)
+def test_shorthand_codes_keep_the_clock(timestamps, value, form):
+    stamped = timestamps(value, time_format=form, time_zone="America/New_York")
+    assert stamped == ["2026-03-02T04:30:00Z"]
+
+
+@pytest.mark.parametrize("form", ["%d.%m.%Y %H:%M %P", "%d.%m.%Y %l:%M", "%d.%m.%Y %T %p"])
+def test_shorthand_that_would_lose_the_afternoon_is_refused(form):
+    with pytest.raises(ValueError, match=f'--time-format: got "{form}"'):
+        TimeParser(form, None)
+
+
+@pytest.mark.parametrize("form", ["%d.%m.%Y %H:%M%z", "%d.%m.%Y %R%:z"])
+def test_time_without_the_offset_of_its_format_is_refused(timestamps, form):
+    with pytest.raises(InputError, match=f"does not match --time-format '{form}'"):
+        timestamps("01.03.2026 23:30", time_format=form, **PACIFIC)
+
+
 def test_existing_timestamp_of_the_same_instant_is_kept(read):
     record = '{"at":"13/4/2024","@timestamp":"2024-04-13T02:00+02"}'
     assert read(record, time="at") == read(record, time="@timestamp") == [record]

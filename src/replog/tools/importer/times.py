@@ -37,6 +37,21 @@ _ISO_DATE: Final = re.compile(r"\d{4}-\d\d(?:-\d\d)?")
 _COMPACT_TIME: Final = re.compile(r"((?:19|20)\d\d)(\d\d)(\d\d)(\d{6}(?:\.\d+)?)?")
 """No Unix time has 8 or 14 digits, and no date with the year last has the month 19 or 20."""
 _CLOCK_IN_FORMAT: Final = re.compile(r"%[HIMSXcz]|\d:\d")
+_DECORATED_CODE: Final = re.compile(r"%[-_0^#]*\d*[OE]?(:?.)")
+"""`strptime` ignores the flags, the width and the modifier before a code."""
+_PLAIN_CODES: Final = {
+    "D": "%m/%d/%y",
+    "F": "%Y-%m-%d",
+    "P": "%p",
+    "R": "%H:%M",
+    "T": "%H:%M:%S",
+    "e": "%d",
+    "h": "%b",
+    "k": "%H",
+    "l": "%I",
+    "r": "%I:%M:%S %p",
+    ":z": "%z",
+}
 _DIGIT_FORMATS_BY_LENGTH: Final = {
     6: ["%y%m%d", "%d%m%y", "%m%d%y"],
     8: ["%d%m%Y", "%m%d%Y"],
@@ -121,6 +136,10 @@ class TimeParser:
     def __init__(self, format: str | None, zone: str | None, *, is_named_utc: bool = False) -> None:
         self._is_named_utc = is_named_utc
         self._zone = None if zone is None else _load_zone(zone)
+        self._typed_format = format
+        if format is not None:
+            _check_format(format)
+            format = _to_plain_codes(format)
         self._format = format
         self._given_order = order_of_format(format) if _DATE_ORDER.fullmatch(format or "") else None
         self.dates = DateReader()
@@ -134,8 +153,6 @@ class TimeParser:
         """The first two Unix times. A single round number is no sign of rounding."""
         self._has_precise_number = False
         self.has_shifted = False
-        if format is not None:
-            _check_format(format)
 
     def parse(self, text: str, zone_cell: str = "") -> EventTime:
         """Return the time, or raise `ValueError` with the cause and the remedy.
@@ -161,7 +178,7 @@ class TimeParser:
             if is_rounded(text):
                 raise ValueError(ROUNDING_WARNING)
             if self._format is not None:
-                raise ValueError(f"it does not match --time-format {self._format!r}")
+                raise ValueError(f"it does not match --time-format {self._typed_format!r}")
             advice = _advise_format(text)
             if _NUMBER.fullmatch(text):
                 raise ValueError(
@@ -430,12 +447,20 @@ def _parse_with_format(text: str, format: str) -> StoredTime | None:
     for pattern, zone in zones_by_format.items():
         with suppress(ValueError):
             clock = datetime.strptime(text, pattern)  # noqa: DTZ007
+            if clock.tzinfo is None and "%z" in pattern:  # This code also matches no text.
+                continue
             return parse_stored_time(f"{clock.isoformat()} {zone}".strip())
     return None
 
 
-def _check_format(format: str) -> None:
+def _to_plain_codes(format: str) -> str:
+    """Expand the shorthands and synonyms, so that each part of a time has few codes to look for."""
+    return _DECORATED_CODE.sub(lambda code: _PLAIN_CODES.get(code[1], f"%{code[1]}"), format)
+
+
+def _check_format(typed_format: str) -> None:
     """Refuse a format that loses a part of the time, for which `strptime` has defaults."""
+    format = _to_plain_codes(typed_format)
     loses_minute = "%S" in format and "%M" not in format
     loses_hour = "%M" in format and "%H" not in format and "%I" not in format
     sample = datetime(2024, 11, 23, 15, tzinfo=UTC)
@@ -446,8 +471,8 @@ def _check_format(format: str) -> None:
             if parsed.date() == sample.date() and parsed.hour in {0, 15} and not loses_afternoon:
                 return
     raise ValueError(
-        f'--time-format: got "{format}", expected the codes of strptime for a whole time, such as '
-        "'%d/%m/%Y %H:%M' or, with AM and PM, '%m/%d/%Y %I:%M %p'"
+        f'--time-format: got "{typed_format}", expected the codes of strptime for a whole time, '
+        "such as '%d/%m/%Y %H:%M' or, with AM and PM, '%m/%d/%Y %I:%M %p'"
     )
 
 
