@@ -2,6 +2,7 @@
 
 durations       the syntax of durations, such as `90s` and `7y`
 text            checks and displays untrusted text
+json_depth      the limit on the nesting of JSON, and its check
 printing        tables, notes and progress lines
 terminal        escapes control characters and masks credentials in all output
 command_line    formats suggested commands for a shell

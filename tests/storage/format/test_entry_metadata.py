@@ -5,12 +5,14 @@ from hashlib import sha256
 
 import pytest
 
+from replog.common.json_depth import DEPTH_MAX
 from replog.core.types import GENESIS, EntryId, Epoch
 from replog.storage.format.batches import encode_batch
 from replog.storage.format.entry_metadata import (
     MERKLE_LEAF_FIELDS,
     MetadataFields,
     entry_lines_with_metadata,
+    inline_json_message,
 )
 from replog.storage.format.lines import encode_message, header_line
 from replog.storage.format.trailers import TrailerFields
@@ -66,3 +68,11 @@ def test_leaf_of_an_older_batch_has_no_salt_and_shares_the_batch_author():
 )
 def test_json_option_returns_arrays_and_objects_as_values(text, value):
     assert rendered_lines(MetadataFields(json=True), text) == [f'{{"id":1,"message":{value}}}']
+
+
+@pytest.mark.parametrize("depth", [DEPTH_MAX, DEPTH_MAX + 1, 3_000, 200_000])
+def test_message_is_inlined_only_up_to_the_limit_on_nesting(depth):
+    message = "[" * depth + json.dumps('\\"' + "[" * 2 * DEPTH_MAX) + "]" * depth
+    line = b'{"id":1,"message":' + json.dumps(message).encode()
+    returned = json.loads(inline_json_message(line) + b"}")["message"]
+    assert returned == (json.loads(message) if depth == DEPTH_MAX else message)

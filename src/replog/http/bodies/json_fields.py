@@ -12,8 +12,8 @@ from collections.abc import Collection
 
 import msgspec
 
+from replog.common.json_depth import DEPTH_MAX
 from replog.http.bodies.json_body import (
-    DEPTH_MAX,
     LONE_SURROGATE_MESSAGE,
     STRICT_DECODER,
     TOO_DEEP_MESSAGE,

@@ -10,6 +10,12 @@ from typing import NamedTuple
 
 import msgspec
 
+from replog.common.json_depth import (
+    BRACKET_TO_DEPTH_CHANGE,
+    NON_STRUCTURAL_BYTES,
+    blank_escapes,
+    exceeds_depth,
+)
 from replog.http.bodies.parser_thread import checkpoint
 
 _WHOLE_VALUE_BYTES_MAX = 2 * 1024 * 1024
@@ -22,11 +28,8 @@ _SKIP_STEP_BYTES = 512
 _STRUCTURAL_BYTES_MAX = 2 * PIECE_BYTES
 """A piece with more brackets and quotes is invalid: valid JSON has few between two commas."""
 
-_NON_STRUCTURAL_BYTES = bytes(byte for byte in range(256) if byte not in b'"[]{}')
 _ALL_BUT_OPENING_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[{")
 _CLOSING_BRACKETS = bytes.maketrans(b"[{", b"]}")
-_BRACKET_TO_DEPTH_CHANGE = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
-"""+1 and -1 as signed bytes."""
 _ERROR_OFFSET = re.compile(r"(?<=\(byte )[0-9]+")
 
 _CHARACTER_BYTES_MAX = len(r"\ud83d\ude00")
@@ -101,22 +104,13 @@ def is_nested_deeper(value: bytes, depth_max: int) -> bool:
     if len(value.translate(None, _ALL_BUT_OPENING_BRACKETS)) <= depth_max:
         return False
     masked = mask_escapes(value) if b"\\" in value else value
-    depth = 0
-    open_quote = b""
-    for start in range(0, len(masked), PIECE_BYTES):
+    return exceeds_depth(_cut_evenly(masked), depth_max)
+
+
+def _cut_evenly(text: bytes | bytearray) -> Iterator[bytes | bytearray]:
+    for start in range(0, len(text), PIECE_BYTES):
         checkpoint()
-        piece = masked[start : start + PIECE_BYTES]
-        steps = open_quote + piece.translate(_BRACKET_TO_DEPTH_CHANGE, _NON_STRUCTURAL_BYTES)
-        parts = steps.replace(b'""', b"").split(b'"')
-        steps = b"".join(parts[::2])
-        open_quote = b"" if len(parts) % 2 else b'"'
-        # Without the innermost pairs, far fewer brackets remain, and at most one level is lost.
-        inner = steps.replace(b"\x01\xff", b"")
-        free_levels = depth_max - depth
-        if _peak(inner) >= free_levels and _peak(steps) > free_levels:
-            return True
-        depth += 2 * inner.count(b"\x01") - len(inner)
-    return False
+        yield text[start : start + PIECE_BYTES]
 
 
 def skip_nested(masked: bytearray, offset: int, depth: int) -> tuple[int, int]:
@@ -131,17 +125,13 @@ def skip_nested(masked: bytearray, offset: int, depth: int) -> tuple[int, int]:
             end = masked.find(b'"', end) + 1
         if not offset < end < len(masked):
             return offset, depth
-        steps = masked[offset:end].translate(_BRACKET_TO_DEPTH_CHANGE, _NON_STRUCTURAL_BYTES)
+        steps = masked[offset:end].translate(BRACKET_TO_DEPTH_CHANGE, NON_STRUCTURAL_BYTES)
         outside_strings = b"".join(steps.split(b'"')[::2])
         depths = list(accumulate(memoryview(outside_strings).cast("b"), initial=depth))
         if min(depths) <= 0:
             return offset, depth
         offset = end
         depth = depths[-1]
-
-
-def _peak(steps: bytes) -> int:
-    return max(accumulate(memoryview(steps).cast("b"), initial=0))
 
 
 def _end_of_piece(masked: bytearray, start: int) -> int:
@@ -157,7 +147,7 @@ def _end_of_piece(masked: bytearray, start: int) -> int:
 
 def _track_open_brackets(brackets: bytearray, masked: bytearray) -> None:
     """Update the stack of open `brackets` with a piece that starts and ends outside strings."""
-    structure = masked.translate(None, _NON_STRUCTURAL_BYTES)[:_STRUCTURAL_BYTES_MAX]
+    structure = masked.translate(None, NON_STRUCTURAL_BYTES)[:_STRUCTURAL_BYTES_MAX]
     outside_strings = b"".join(bytes(structure).replace(b'""', b"").split(b'"')[::2])
     for bracket in outside_strings.replace(b"[]", b"").replace(b"{}", b""):
         if bracket in b"[{":
@@ -191,5 +181,5 @@ def mask_escapes(text: bytes) -> bytearray:
     for offset in range(0, len(text), PIECE_BYTES):
         checkpoint()
         chunk = masked[-1:] + text[offset : offset + PIECE_BYTES]  # An escape can span two chunks.
-        masked[-1:] = chunk.replace(b"\\\\", b"__").replace(b'\\"', b"__")
+        masked[-1:] = blank_escapes(chunk)
     return masked
