@@ -137,14 +137,12 @@ class TimeParser:
         self._is_named_utc = is_named_utc
         self._zone = None if zone is None else _load_zone(zone)
         self._typed_format = format
-        if format is not None:
-            _check_format(format)
-            format = _to_plain_codes(format)
-        self._format = format
-        self._given_order = order_of_format(format) if _DATE_ORDER.fullmatch(format or "") else None
+        codes = _to_plain_codes(format or "")
+        self._format = None if format is None else codes
+        self._given_order = order_of_format(codes) if _DATE_ORDER.fullmatch(codes) else None
         self.dates = DateReader()
-        self._literal_zone = _find_literal_zone(format or "")
-        self._literal_offset = _parse_literal_offset(self._literal_zone, format or "")
+        self._literal_zone = _find_literal_zone(codes)
+        self._literal_offset = _parse_literal_offset(self._literal_zone, codes)
         self._assumptions: dict[str, str] = {}
         self._usual_instant_max = (
             int((datetime.now(UTC) + timedelta(days=366)).timestamp()) * SECOND
@@ -153,6 +151,8 @@ class TimeParser:
         """The first two Unix times. A single round number is no sign of rounding."""
         self._has_precise_number = False
         self.has_shifted = False
+        if format is not None:
+            _check_format(format)
 
     def parse(self, text: str, zone_cell: str = "") -> EventTime:
         """Return the time, or raise `ValueError` with the cause and the remedy.
@@ -458,20 +458,20 @@ def _to_plain_codes(format: str) -> str:
     return _DECORATED_CODE.sub(lambda code: _PLAIN_CODES.get(code[1], f"%{code[1]}"), format)
 
 
-def _check_format(typed_format: str) -> None:
+def _check_format(format: str) -> None:
     """Refuse a format that loses a part of the time, for which `strptime` has defaults."""
-    format = _to_plain_codes(typed_format)
-    loses_minute = "%S" in format and "%M" not in format
-    loses_hour = "%M" in format and "%H" not in format and "%I" not in format
+    codes = _to_plain_codes(format)
+    loses_minute = "%S" in codes and "%M" not in codes
+    loses_hour = "%M" in codes and "%H" not in codes and "%I" not in codes
     sample = datetime(2024, 11, 23, 15, tzinfo=UTC)
     with suppress(ValueError, re.error):
-        if re.search("%[YyGcx]", format) and not (loses_minute or loses_hour):
-            parsed = datetime.strptime(sample.strftime(format), format)  # noqa: DTZ007
-            loses_afternoon = "%p" in format and "%I" not in format
+        if re.search("%[YyGcx]", codes) and not (loses_minute or loses_hour):
+            parsed = datetime.strptime(sample.strftime(codes), codes)  # noqa: DTZ007
+            loses_afternoon = "%p" in codes and "%I" not in codes
             if parsed.date() == sample.date() and parsed.hour in {0, 15} and not loses_afternoon:
                 return
     raise ValueError(
-        f'--time-format: got "{typed_format}", expected the codes of strptime for a whole time, '
+        f'--time-format: got "{format}", expected the codes of strptime for a whole time, '
         "such as '%d/%m/%Y %H:%M' or, with AM and PM, '%m/%d/%Y %I:%M %p'"
     )
 
