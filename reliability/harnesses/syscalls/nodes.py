@@ -44,6 +44,7 @@ PLAN = ((1, 1), (3, 2), (1, 3), (2, 2), (1, 1), (3, 3), (1, 2))
 PENDING_AFTER_S = 2.0
 EXIT_TIMEOUT_S = 1.0
 LATE_EXIT = "late exits"
+_TOPIC_INDEX_FILES = {"topics.db", "topics.db-wal"}
 _FAULT_MESSAGE = re.compile(r"Input/output error|EIO|stored 0 bytes")
 
 
@@ -157,7 +158,8 @@ def _run(
 
 def _check_reaction(series: FaultSeries, traced: TracedNode, status: int) -> Counts:
     """Assert that the node reacted correctly to its fault."""
-    where = f"{series.call} of {_kind(traced.faulted[0].path)}"
+    path = traced.faulted[0].path
+    where = f"{series.call} of {_kind(path)}"
     if series.injection == KILL:
         assert status == -signal.SIGKILL, status
         return {f"killed at {where}": 1, "killed": 1}
@@ -167,6 +169,12 @@ def _check_reaction(series: FaultSeries, traced: TracedNode, status: int) -> Cou
     is_sync = series.call in {"fsync", "fdatasync"}
     if not is_sync and status == 0:
         counts["the node kept running"] += 1
+        return counts
+    if status == 0 and Path(path).name in _TOPIC_INDEX_FILES:
+        # SQLite reports no failure of the checkpoint with which it closes a database. It keeps its
+        # write-ahead log instead, and repeats the checkpoint later.
+        assert Path(path).with_name("topics.db-wal").exists(), "the index's last changes are lost"
+        counts["the topic index kept its write-ahead log"] += 1
         return counts
     assert status == 1, f"status {status} after a fault\n{traced.node.output()[-3000:]}"
     reasons = [line for line in lines if _FAULT_MESSAGE.search(line)]
