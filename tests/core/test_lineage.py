@@ -2,8 +2,12 @@
 
 import pytest
 
+from replog.core import effects as do
 from replog.core.consumers import ConsumerOffsets, ConsumerState
 from replog.core.lineage import Lineage, record_name
+from replog.core.messages import Batches, CommitUpdate, Heartbeat, Welcome
+from replog.core.types import Position
+from tests.core.harness.lone_node import LoneNode, single_voter
 
 FIRST, SECOND, THIRD = "a" * 32, "c" * 32, "b" * 32
 
@@ -44,3 +48,31 @@ def test_two_masters_that_take_over_in_the_same_epoch_choose_different_ids():
         return Lineage.parse(FIRST, offsets.pending).log_id
 
     assert len({FIRST, new_log_id("0000000a"), new_log_id("0000000b")}) == 3
+
+
+def test_follower_shows_the_entries_that_a_take_over_commits_only_with_the_new_id():
+    leader = LoneNode(committed=1)
+    old_head = leader.disk.head
+    leader.boot(takes_over=True)
+    epoch, losses = leader.core.epoch, leader.history.of(Welcome)[0].losses
+    assert losses == (Position(epoch, 1),)
+    batches = leader.report("a", old_head).of(Batches)
+    follower = LoneNode(committed=1).boot().follow("a", epoch, losses=losses)
+    follower.is_disk_hung = True
+    messages = [CommitUpdate(epoch, 2), Heartbeat(epoch, committed_id=2), *batches]
+    assert not follower.receive("a", *messages).of(do.MakeVisible)
+    assert follower.resume_disk().of(do.MakeVisible) == [do.MakeVisible(2)]
+
+
+def test_follower_does_not_wait_for_the_new_id_to_show_shared_entries():
+    follower = LoneNode(committed=1).boot().follow("a", 1001, losses=(Position(1001, 2),))
+    assert follower.receive("a", CommitUpdate(1001, 2)).of(do.MakeVisible) == [do.MakeVisible(2)]
+
+
+def test_fixed_master_names_no_new_id_before_it_has_stored_it():
+    leader = single_voter(is_fixed=True)
+    leader.report("ac")
+    leader.core.leader.offsets.record_loss("log", leader.core.epoch, 2)
+    assert leader.core.leader.replicas.find_losses() == ()
+    leader.append()
+    assert leader.core.leader.replicas.find_losses() == (Position(leader.core.epoch, 2),)

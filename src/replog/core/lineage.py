@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from replog.core.types import EntryId, Epoch, LogId
+from replog.core.types import EntryId, Epoch, LogId, Position
 
 _RECORD_PREFIX = "log "
 
@@ -36,6 +36,19 @@ class _Record(Protocol):
     def handled_id(self) -> EntryId: ...
 
 
+def _own_names(first_log_id: LogId, records: Mapping[str, _Record]) -> list[str]:
+    """Return the names of this log's records, oldest first."""
+    return sorted(name for name in records if name.startswith(_RECORD_PREFIX + first_log_id))
+
+
+def list_losses(first_log_id: LogId, records: Mapping[str, _Record]) -> list[Position]:
+    """Return the epoch and the last shared entry of each change of the log's id."""
+    return [
+        Position(Epoch(int(name.split()[2])), records[name].handled_id)
+        for name in _own_names(first_log_id, records)
+    ]
+
+
 @dataclass(frozen=True, slots=True)
 class Lineage:
     """A log's present id and its earlier ones.
@@ -52,8 +65,7 @@ class Lineage:
     def parse(cls, first_log_id: LogId, records: Mapping[str, _Record]) -> Lineage:
         """Return the lineage that a log's stored consumers record."""
         lineage = cls(first_log_id, {})
-        own_names = [name for name in records if name.startswith(_RECORD_PREFIX + first_log_id)]
-        for name in sorted(own_names):
+        for name in _own_names(first_log_id, records):
             log_id = LogId(name.rpartition(" ")[2])
             lineage = cls(log_id, lineage.ending_at(records[name].handled_id))
         return lineage
