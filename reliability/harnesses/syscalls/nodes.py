@@ -44,7 +44,6 @@ PLAN = ((1, 1), (3, 2), (1, 3), (2, 2), (1, 1), (3, 3), (1, 2))
 PENDING_AFTER_S = 2.0
 EXIT_TIMEOUT_S = 1.0
 LATE_EXIT = "late exits"
-_TOPIC_INDEX_FILES = {"topics.db", "topics.db-wal"}
 _FAULT_MESSAGE = re.compile(r"Input/output error|EIO|stored 0 bytes")
 
 
@@ -170,7 +169,7 @@ def _check_reaction(series: FaultSeries, traced: TracedNode, status: int) -> Cou
     if not is_sync and status == 0:
         counts["the node kept running"] += 1
         return counts
-    if status == 0 and Path(path).name in _TOPIC_INDEX_FILES:
+    if status == 0 and Path(path).name == "topics.db":
         # SQLite reports no failure of the checkpoint with which it closes a database. It keeps its
         # write-ahead log instead, and repeats the checkpoint later.
         assert Path(path).with_name("topics.db-wal").exists(), "the index's last changes are lost"
