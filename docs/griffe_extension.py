@@ -32,8 +32,8 @@ def _unwrap_methods(client: griffe.Class, operations: griffe.Class) -> None:
 
 
 def _declared_type(argument: griffe.Expr) -> griffe.Expr:
-    """Return the type that `argument` names, which may be written as `GenericAlias(A, (B, C))`."""
+    """Return the type that `argument` names, which may be written as `GenericAlias(A, B)`."""
     if not isinstance(argument, griffe.ExprCall):
         return argument
-    origin, parameters = argument.arguments
-    return griffe.ExprSubscript(origin, griffe.ExprTuple(parameters.elements, implicit=True))
+    origin, parameter = argument.arguments
+    return griffe.ExprSubscript(origin, parameter)
