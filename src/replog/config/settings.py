@@ -361,7 +361,7 @@ class Settings:
         expects="a whole number of entries from 1 to 10000000",
         default=100_000,
         help="How many recent entries have their idempotency keys remembered. Each key uses "
-        "about 300 bytes of memory on the master. With failover, every node also needs about "
+        "about 250 bytes of memory on the master. With failover, every node also needs about "
         "100 bytes for a key as long as a UUID.",
         metavar="N",
     )

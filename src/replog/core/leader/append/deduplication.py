@@ -22,6 +22,14 @@ KEY_WINDOW_ENTRIES = 100_000
 """How many recent entries have their keys remembered: about 30 MB if each has a key."""
 
 
+type _StoredIds = EntryId | tuple[EntryId, ...]
+"""Most keys have one id, for which a tuple would add a quarter to the window's memory."""
+
+
+def _as_tuple(ids: _StoredIds) -> tuple[EntryId, ...]:
+    return ids if isinstance(ids, tuple) else (ids,)
+
+
 @dataclass(slots=True)
 class KeyWindow:
     """The hashes of the idempotency keys of the most recent entries.
@@ -37,7 +45,7 @@ class KeyWindow:
     is_loaded: bool = False
     is_loading: bool = False
     generation: int = 0
-    _ids_by_hash: OrderedDict[int, tuple[EntryId, ...]] = field(default_factory=OrderedDict)
+    _ids_by_hash: OrderedDict[int, _StoredIds] = field(default_factory=OrderedDict)
     _topics_by_id: dict[EntryId, str] = field(default_factory=dict)
     """The topics of the entries that a lookup has found outside its key scope."""
     _in_flight: dict[str, dict[RequestId, Append]] = field(default_factory=dict)
@@ -75,7 +83,7 @@ class KeyWindow:
         # all items deleted before it.
         while self._ids_by_hash:
             oldest = next(iter(self._ids_by_hash))
-            if self._ids_by_hash[oldest][-1] >= first_id:
+            if _as_tuple(self._ids_by_hash[oldest])[-1] >= first_id:
                 return
             del self._ids_by_hash[oldest]
 
@@ -84,10 +92,10 @@ class KeyWindow:
         key_hash = hash(key)
         earlier_ids = self._ids_by_hash.pop(key_hash, None)
         if earlier_ids is None:
-            self._ids_by_hash[key_hash] = (entry_id,)
+            self._ids_by_hash[key_hash] = entry_id
         else:
             self._ids_by_hash[key_hash] = (
-                *(known_id for known_id in earlier_ids if known_id >= first_id),
+                *(known_id for known_id in _as_tuple(earlier_ids) if known_id >= first_id),
                 entry_id,
             )
 
@@ -119,7 +127,7 @@ class KeyWindow:
                 entry_id not in topics or topics[entry_id].startswith(scope)
             )
 
-        in_window = tuple(tuple(filter(may_count, ids)) for ids in stored_ids)
+        in_window = tuple(tuple(filter(may_count, _as_tuple(ids))) for ids in stored_ids)
         return in_window if any(in_window) else None
 
     # --- keys in flight -----------------------------------------------------------------
