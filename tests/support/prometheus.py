@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from textwrap import dedent
 from typing import Self
+from urllib.error import HTTPError
 
 import yaml
 
@@ -68,6 +69,9 @@ class Prometheus:
     def _is_ready(self) -> bool:
         try:
             return bool(self._get("rules")["groups"])
+        except HTTPError as response:  # It answers 503 while it starts.
+            response.close()
+            return False
         except OSError:
             return False
 
