@@ -65,7 +65,8 @@ def _glibc_function(name: str) -> _CFunction | None:
     """Return a function of the C library, or None if it is not available."""
     if sys.platform == "linux":
         # Some Python builds have no ctypes, and musl does not provide these functions.
-        with suppress(ImportError, AttributeError):
+        # The import raises MemoryError where libffi can map no executable memory.
+        with suppress(ImportError, MemoryError, AttributeError):
             import ctypes
 
             function: _CFunction = getattr(ctypes.CDLL(None), name)

@@ -3,6 +3,7 @@
 import runpy
 import sys
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -32,6 +33,18 @@ def test_index_of_agrees_with_index_for_zero_bytes_and_any_start():
         else:
             with pytest.raises(ValueError, match="not found"):
                 index_of(data, part, start)
+
+
+def test_searches_work_where_ctypes_can_map_no_executable_memory(monkeypatch):
+    def find_spec(name, *_):
+        if name == "ctypes":
+            raise MemoryError
+
+    monkeypatch.delitem(sys.modules, "ctypes")
+    monkeypatch.setattr(sys, "meta_path", [SimpleNamespace(find_spec=find_spec), *sys.meta_path])
+    portable = runpy.run_path(substring.__file__)
+    assert portable["_strstr"] is None
+    assert portable["has_substring"](b"abc", b"bc")
 
 
 def test_searches_work_in_a_python_without_ctypes(monkeypatch):

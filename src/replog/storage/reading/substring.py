@@ -23,7 +23,8 @@ _FIRST_OCCURRENCES: Final = 16
 def _load_strstr(*, holds_gil: bool) -> Callable[[bytes | int, bytes], int | None] | None:
     if sys.platform == "linux":
         # Some Python builds have no ctypes, and a static one cannot look up C functions.
-        with suppress(ImportError, OSError, AttributeError):
+        # The import raises MemoryError where libffi can map no executable memory.
+        with suppress(ImportError, MemoryError, OSError, AttributeError):
             import ctypes  # noqa: PLC0415
 
             library = ctypes.PyDLL(None) if holds_gil else ctypes.CDLL(None)
