@@ -508,6 +508,62 @@ def test_times_in_known_zones_need_no_option(warnings_of, write):
     assert not warnings_of(write(*(f"2024-06-27 14:00 {zone}" for zone in zones)))
 
 
+@pytest.mark.parametrize("write", [records, table])
+@pytest.mark.parametrize("known", [0, 3000])
+@pytest.mark.parametrize(
+    "value",
+    [
+        "2024-01-27 CST",
+        "2024-01-27 (CST)",
+        "2024-01-27 BRT",
+        "2024-01-27 Eastern",
+        "2024-01-27 Pacific Standard Time",
+        "2024-01-27Z",
+        "2024-01-27+01:00",
+        "2024-01-27 -0600",
+        "01/27/2024 CST",
+        "1/27/24 PST",
+        "27.01.2024 Europe/Berlin",
+        "27 Jan 2024 GMT",
+        "Jan 27 2024 EST",
+    ],
+)
+def test_date_with_a_zone_that_no_range_reads_needs_the_time_or_text_option(
+    read, warnings_of, write, known, value
+):
+    content = write(*["2024-06-27"] * known, value)
+    with pytest.raises(InputError, match=r"--time event\.at.*--text event\.at"):
+        read(content)
+    assert not warnings_of(content, text=("event.at",))
+    for zone in ({}, PACIFIC):
+        [message] = read(write(value), time="event.at", **zone)
+        assert json.loads(message)["@timestamp"] == "2024-01-27"
+
+
+@pytest.mark.parametrize("write", [records, table])
+@pytest.mark.parametrize(
+    "value",
+    [
+        "2024-01-27 PST",
+        "2024-01-27 UTC",
+        "2024-01-27 Europe/Berlin",
+        "2024-01-27 DRAFT",
+        "2024-01-27 Sales/Marketing",
+        "2024-01-27 Lunch Time",
+        "2024-01-27-0001",
+        "01/27/2024 TEST",
+        "10-12-20 CT",
+    ],
+)
+def test_date_with_a_readable_zone_or_another_word_needs_no_option(warnings_of, write, value):
+    assert not warnings_of(write(value))
+
+
+def test_free_text_may_have_a_date_and_a_zone(warnings_of):
+    assert not warnings_of('{"at":"2024-01-27","message":"2024-01-27 CST"}')
+    assert not warnings_of("at,Title\n2024-01-27,01/27/2024 CST\n")
+
+
 def test_iso_time_in_an_unclear_zone_is_refused_beside_a_readable_time_too(read):
     record = '{"start":"2024-01-27T20:00Z","end":"2024-01-27 15:00 CST"}'
     with pytest.raises(InputError, match="--text end"):

@@ -24,6 +24,7 @@ from replog.tools.importer.amounts import (
 from replog.tools.importer.dates import (
     ISO_DATE,
     WrittenDate,
+    date_before_zone,
     has_unclear_zone,
     lacks_year,
     read_date,
@@ -104,7 +105,7 @@ class _Shape(NamedTuple):
     currency: str
     is_iso_date: bool
     may_be_other_date: bool
-    lacks_year: bool
+    is_incomplete_time: bool
     has_unknown_currency: bool
 
 
@@ -113,11 +114,12 @@ def _classify(shape: bytes) -> _Shape:
     text = shape.decode()
     is_iso_date = ISO_DATE.match(text) is not None
     may_be_other_date = not is_iso_date and bool(split_date(text) or _WITH_MONTH_NAME.match(text))
+    is_incomplete_time = lacks_year(text) or date_before_zone(text) is not None
     kind, currency = classify_amount(text)
     is_unread = kind is CellKind.TEXT_WITH_DIGITS
     has_unknown_currency = is_unread and _NUMBER_AND_CURRENCY.fullmatch(text) is not None
     return _Shape(
-        kind, currency, is_iso_date, may_be_other_date, lacks_year(text), has_unknown_currency
+        kind, currency, is_iso_date, may_be_other_date, is_incomplete_time, has_unknown_currency
     )
 
 
@@ -199,7 +201,7 @@ class ColumnSurvey:
                 self._iso_date_count += counts[shape]
             if found.may_be_other_date:
                 date_shapes.add(shape)
-            if found.is_iso_date or found.may_be_other_date or found.lacks_year:
+            if found.is_iso_date or found.may_be_other_date or found.is_incomplete_time:
                 self._time_count += counts[shape]
                 time_shapes.add(shape)
         if time_shapes:

@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from replog.query.instants import named_zone, parse_stored_time, stored_instant
+from replog.query.zones import AMBIGUOUS_ABBREVIATIONS, zone_of_time
 from replog.tools.importer.months import MONTH_NAME, is_english_month, read_month
 
 _WEEKDAY: Final = re.compile(r"^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? ", re.IGNORECASE)
@@ -39,6 +40,15 @@ _CLOCK: Final = re.compile(
 )
 _WITHOUT_YEAR: Final = re.compile(r"[A-Za-z]{3,9} +\d\d? \d\d:[\d:.]+")
 _AMERICAN_ZONES: Final = {"Eastern", "Central", "Mountain", "Pacific"}
+_DATE_AND_ZONE: Final = re.compile(
+    r"""
+    (?P<date> .{5,40} \d)
+    (?: Z | (?:[ ]?\+|[ ]-) \d\d:?\d\d | [ ] [(\[]? (?P<name> [A-Z][-\w/ ]{1,40}) [)\]]? )
+    """,
+    re.ASCII | re.VERBOSE,
+)
+_USUAL_ZONE_NAME: Final = re.compile(r"[A-Z]{2}T|[A-Za-z ]+ (?:Standard|Daylight|Summer) Time")
+"""More words follow a date than a clock, so `DRAFT` or `Lunch Time` is no zone there."""
 ISO_DATE: Final = re.compile(r"\s*\d{4}-\d\d-\d\d")
 ANY_DATE: Final = re.compile(
     rf"""
@@ -164,8 +174,29 @@ def lacks_year(text: str) -> bool:
     return _WITHOUT_YEAR.fullmatch(_WEEKDAY.sub("", text)) is not None
 
 
+def date_before_zone(text: str) -> str | None:
+    """Return what may be a date, if only a zone follows it, as in `2026-01-27 CST`."""
+    if (match := _DATE_AND_ZONE.fullmatch(text.strip())) is None:
+        return None
+    if (parts := split_date(match["date"])) is None:
+        return None
+    date, clock = parts
+    may_be_size = date.has_short_year and date.separator != "/" and not date.month_name
+    if clock or may_be_size or (match["name"] and not _is_zone_name(match["name"])):
+        return None
+    return match["date"]
+
+
+def _is_zone_name(name: str) -> bool:
+    if name in AMBIGUOUS_ABBREVIATIONS or name in _AMERICAN_ZONES:
+        return True
+    return _USUAL_ZONE_NAME.fullmatch(name) is not None or zone_of_time(name) is not None
+
+
 def has_unclear_zone(text: str) -> bool:
-    """Return whether a time ends in a zone such as `CST`, which a range cannot apply."""
+    """Return whether a time or a date ends in a zone such as `CST`, which a range cannot apply."""
+    if date := date_before_zone(text):
+        return is_date(date) and stored_instant(text.strip()) is None
     if not ISO_DATE.match(text) and (parts := split_date(text)):
         text = f"2000-01-01 {parts[1]}"
     time = parse_stored_time(text.strip())

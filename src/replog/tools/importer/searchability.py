@@ -46,8 +46,9 @@ _DOUBTFUL_TIME: Final = re.compile(
         | \\?/Date\([-+\d]+\)\\?/
         | 1[.,]\d{1,7} [eE]\+ (?:09|12|15|18)  # a rounded Unix time
         | %(year)b -?\d\d-?\d\d ,?[-T_ ] \d[\d:.,]++ (?i:[ ]?[ap]m\b)?+ [ ]? [(\[]? %(zone)b [)\]]?
+        | %(year)b -\d\d-\d\d (?=%(after_date)b [ ]?")
       )
-      (?:[-,:@ Tat]{1,5} \d\d?[:.]\d\d [^"]{0,50})? [ ]?
+      (?:[-,:@ Tat]{1,5} \d\d?[:.]\d\d [^"]{0,50} | (?P<after_date>%(after_date)b))? [ ]?
     ")
     """
     % {
@@ -59,6 +60,8 @@ _DOUBTFUL_TIME: Final = re.compile(
               (?:[ ]\([^"()]{1,40}\))?
             | Eastern | Central | Mountain | Pacific
             | [A-Z][A-Za-z]+ \\?/ [-+\w/\\]+ | [A-Z][A-Za-z. ]{1,30} [ ]Time)""",
+        b"after_date": rb"""(?: Z | (?:[ ]?\+|[ ]-) \d\d:?\d\d
+            | [ ] [(\[]? [A-Z] (?:[-\w ]|\\?/){1,40} [)\]]?)""",
         b"separator": rb"(?:-|\.[ ]?|\\?/)",
     },
     re.VERBOSE,
@@ -128,6 +131,8 @@ class TimeFieldCheck:
             if record.row is not None and (parts := split_date(text)) and parts[0].may_be_code:
                 continue  # The survey of its column has found no dates.
             is_unclear = has_unclear_zone(text) and not TEXT_NAME.search(name.decode())
+            if match["after_date"] and not is_unclear:
+                continue  # A range reads this zone, or the word is no zone.
             is_readable = parse_range_time(text) is not None and not is_unclear
             if not is_readable or is_rounded(text):
                 self._seen_names.add(name)

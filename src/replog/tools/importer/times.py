@@ -24,6 +24,7 @@ from replog.query.instants import (
 from replog.query.zones import OFFSETS_S
 from replog.tools.importer.dates import (
     DateReader,
+    date_before_zone,
     lacks_year,
     order_of_format,
     read_date,
@@ -290,7 +291,7 @@ class TimeParser:
         if match := _COMPACT_TIME.fullmatch(text):
             day = "-".join(match.group(1, 2, 3))
             return f"{day}T{match[4]}" if match[4] else day
-        if (parts := split_date(text)) is None:
+        if (parts := split_date(date_before_zone(text) or text)) is None:
             return None
         date, clock = parts
         order = self._given_order
