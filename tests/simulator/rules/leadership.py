@@ -152,8 +152,11 @@ class LeadershipRules:
             if stream.required_number is None
         }
         number = self.majority_value(stored, own=self._own_number)
-        if number and is_commit_due:
-            self.due_id = max(self.due_id, self._heads[number].last_id)
+        # A commit also needs the leader's own sync (R7). The acknowledgements of a link that closes
+        # before that sync no longer count (R6), so the commit is not due until then.
+        due_number = min(number, self._own_number)
+        if due_number and is_commit_due:
+            self.due_id = max(self.due_id, self._heads[due_number].last_id)
         if number > self.committed_number:
             self.committed_number, head = number, self._heads[number]
             if not self.is_alone:
