@@ -2,7 +2,9 @@
 
 import asyncio
 import platform
+import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -29,3 +31,14 @@ async def test_free_pages_in_the_middle_of_the_heap_are_released(monkeypatch):
         await until(lambda: own_bytes() < limit, "the pages are released")
     finally:
         task.cancel()
+
+
+async def test_tuning_is_skipped_where_ctypes_can_map_no_executable_memory(monkeypatch):
+    def find_spec(name, *_):
+        if name == "ctypes":
+            raise MemoryError
+
+    monkeypatch.delitem(sys.modules, "ctypes", raising=False)
+    monkeypatch.setattr(sys, "meta_path", [SimpleNamespace(find_spec=find_spec), *sys.meta_path])
+    memory.share_one_malloc_arena()
+    await asyncio.wait_for(memory.release_free_pages_regularly(), timeout=10)
