@@ -4,6 +4,7 @@ import gc
 import json
 import socket
 import sys
+import tracemalloc
 import weakref
 from contextlib import ExitStack
 from functools import partial
@@ -237,6 +238,24 @@ def test_stalled_subscribers_at_one_position_hold_one_chunk_and_read_no_other(la
         assert 0 < budget.size < MIB
         assert [first for _, first, _ in large.on_loop(lambda: [*subscribers._cached_reads])] == [1]
     wait_until(lambda: budget.size == 0, "the chunk is released")
+
+
+@pytest.mark.parametrize("topic", ["", "&topic=orders"], ids=["whole log", "topic"])
+def test_stalled_subscribers_hold_only_the_chunks_that_the_budget_counts(large, request, topic):
+    budget = large.state.shared_body_budget
+    budget.limit = 512 * MIB
+    large.node.topic_index.by_id = dict.fromkeys(range(1, 161), "orders")
+    large.on_loop(lambda: large.node.commit_watcher.make_visible(EntryId(160)))
+    tracemalloc.start()
+    request.addfinalizer(tracemalloc.stop)
+    with ExitStack() as stack:
+        for first in range(1, 41):
+            connection = stack.enter_context(large.connect(receive_buffer=4096))
+            connection.send(request_bytes("GET", f"/logs/stream?from={first}{topic}"))
+        wait_until(lambda: len(budget._by_connection) == 40, "all subscribers are stalled")
+        held_bytes, _ = large.on_loop(tracemalloc.get_traced_memory)
+        # The caches of recent reads hold some more chunks.
+        assert held_bytes < 1.6 * budget.size
 
 
 @pytest.mark.slow
