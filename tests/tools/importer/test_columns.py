@@ -231,6 +231,40 @@ def test_codes_that_resemble_dates_get_no_warning(warnings_of):
     assert not warnings_of("sku,item\n10-SET-01,10-SET-01\n10-SET-02,11-BOX-02\n7,12-CUP-03\n")
 
 
+@pytest.mark.parametrize("plain", [0, 3000])
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "2026-01-27 ",
+        " 2026-01-27",
+        "2026-01-27\xa0",
+        " 2026-01-27 14:00",
+        " 2026-01-27T14:00:07.250+01:00 ",
+    ],
+)
+def test_iso_date_loses_the_spaces_around_it(column, plain, cell):
+    others = ["2026-01-26 09:00"] * plain
+    assert column([*others, cell]) == [*others, cell.strip()]
+
+
+@pytest.mark.parametrize(
+    ("name", "cells", "options"),
+    [
+        ("value", ["2026-01-27 "], {"text": ("value",)}),
+        ("version", ["2026-01-27 "], {}),
+        ("value", ["2026-01-27 ", "call Ann", "no answer", "done"], {}),
+        ("value", ["2026-01-27 call Ann "], {}),
+    ],
+)
+def test_text_keeps_the_spaces_around_a_date(column, name, cells, options):
+    assert column(cells, name, **options) == cells
+
+
+def test_iso_date_loses_the_weekday_before_it(column):
+    cells = ["Tue 2026-01-27", "Tue 2026-01-27 14:00:01 CET", "2026-01-27 14:00:01 CET"]
+    assert column(cells) == ["2026-01-27", "2026-01-27T14:00:01 CET", cells[-1]]
+
+
 def test_column_takes_the_order_of_day_and_month_from_another_one(read):
     [message] = read("booked,valued\n24/03/2026,01/04/2026\n")
     assert json.loads(message)["valued"] == "2026-04-01"

@@ -559,6 +559,23 @@ def test_date_with_a_readable_zone_or_another_word_needs_no_option(warnings_of, 
     assert not warnings_of(write(value))
 
 
+@pytest.mark.parametrize(
+    "value",
+    ["2024-01-27 ", "2024-01-27   ", "  2024-01-27", " 2024-01-27T14:00Z", "Sat 2024-01-27"],
+)
+def test_json_whose_only_time_is_a_padded_iso_date_needs_the_time_or_text_option(read, value):
+    with pytest.raises(InputError, match=r"no range can read.*--time event\.at.*--text event\.at"):
+        read(records(value))
+    [message] = read(records(value), time="event.at")
+    assert json.loads(message)["@timestamp"].startswith("2024-01-27")
+    assert read(records(value), text=("event.at",))
+    assert read(json.dumps({"at": "2024-01-27T14:00Z", "due": value}))
+
+
+def test_space_after_a_clock_needs_no_option(warnings_of):
+    assert not warnings_of(records("2024-01-27 14:00 ", "2024-01-27 14:00 CET  "))
+
+
 def test_free_text_may_have_a_date_and_a_zone(warnings_of):
     assert not warnings_of('{"at":"2024-01-27","message":"2024-01-27 CST"}')
     assert not warnings_of("at,Title\n2024-01-27,01/27/2024 CST\n")

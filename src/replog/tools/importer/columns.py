@@ -16,6 +16,7 @@ from replog.tools.importer.amounts import respell_amount
 from replog.tools.importer.clocks import CLOCKS, split_clock
 from replog.tools.importer.column_survey import TEXT_NAME, ColumnSurvey, is_recent_date, nest
 from replog.tools.importer.dates import (
+    ISO_DATE,
     DateOrder,
     DateReader,
     iso_clock,
@@ -269,8 +270,10 @@ def _respell_date(reader: DateReader, cell: str) -> str:
         return cell
     date, clock = parts
     iso = reader.to_iso(date)
-    if iso is None or iso == str(date):
+    if iso is None:
         return cell
+    if iso == str(date) and ISO_DATE.match(cell):
+        return cell.strip()
     if not clock:
         return iso
     time = iso_clock(clock)

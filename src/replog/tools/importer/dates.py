@@ -50,6 +50,7 @@ _DATE_AND_ZONE: Final = re.compile(
 _USUAL_ZONE_NAME: Final = re.compile(r"[A-Z]{2}T|[A-Za-z ]+ (?:Standard|Daylight|Summer) Time")
 """More words follow a date than a clock, so `DRAFT` or `Lunch Time` is no zone there."""
 ISO_DATE: Final = re.compile(r"\s*\d{4}-\d\d-\d\d")
+_PADDED_ISO_DATE: Final = re.compile(r"\s+\d{4}-\d\d-\d\d|\d{4}-\d\d-\d\d\s+\Z")
 ANY_DATE: Final = re.compile(
     rf"""
     (?<![\d.]) (?: \d{{4}} [-/.] \d\d? [-/.] \d\d? | \d\d? [-/.] \d\d? [-/.] (?:\d\d){{1,2}} )
@@ -167,6 +168,11 @@ def is_date(text: str) -> bool:
     """Return whether `text` is a date without a clock, in any order of day and month."""
     parts = split_date(text)
     return parts is not None and not parts[1] and bool(read_date(parts[0]))
+
+
+def is_padded_iso_date(text: str) -> bool:
+    """Return whether spaces keep a range from reading an ISO date. Those after a clock do not."""
+    return _PADDED_ISO_DATE.match(text) is not None and split_date(text) is not None
 
 
 def lacks_year(text: str) -> bool:

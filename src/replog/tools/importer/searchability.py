@@ -12,7 +12,7 @@ from typing import Final
 
 from replog.tools.importer.column_survey import TEXT_NAME
 from replog.tools.importer.columns import ORIGINAL
-from replog.tools.importer.dates import has_unclear_zone, lacks_year, split_date
+from replog.tools.importer.dates import has_unclear_zone, is_padded_iso_date, lacks_year, split_date
 from replog.tools.importer.fields import decode_fields, find_field, walk_fields
 from replog.tools.importer.months import MONTHS
 from replog.tools.importer.records import RecordBatch, SourceRecord
@@ -34,7 +34,7 @@ _MONTHS_IN_JSON: Final = dict.fromkeys(
 )
 _DOUBTFUL_TIME: Final = re.compile(
     rb"""
-    ":("[ ]?(?=[\d\\/ADFJMNOSTW])
+    ":("[ ]*+(?=[\d\\/ADFJMNOSTW])
       (?:(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)[a-z]*,?[ ])?
       (?: %(day)b %(separator)b %(day)b %(separator)b (?:%(year)b | \d\d(?=,?[ ]\d\d?:))
         | %(day)b \\?/ %(day)b \\?/ \d\d
@@ -46,9 +46,10 @@ _DOUBTFUL_TIME: Final = re.compile(
         | \\?/Date\([-+\d]+\)\\?/
         | 1[.,]\d{1,7} [eE]\+ (?:09|12|15|18)  # a rounded Unix time
         | %(year)b -?\d\d-?\d\d ,?[-T_ ] \d[\d:.,]++ (?i:[ ]?[ap]m\b)?+ [ ]? [(\[]? %(zone)b [)\]]?
-        | %(year)b -\d\d-\d\d (?=%(after_date)b [ ]?")
+        | %(year)b -\d\d-\d\d (?=%(after_date)b [ ]*" | [ ]+")
+        | (?<=[ ]) %(year)b -\d\d-\d\d
       )
-      (?:[-,:@ Tat]{1,5} \d\d?[:.]\d\d [^"]{0,50} | (?P<after_date>%(after_date)b))? [ ]?
+      (?:[-,:@ Tat]{1,5} \d\d?[:.]\d\d [^"]{0,50} | (?P<after_date>%(after_date)b))? [ ]*
     ")
     """
     % {
@@ -127,13 +128,15 @@ class TimeFieldCheck:
             name = message[message.rfind(b'"', 0, match.start() - 1) : match.start()]
             if name in self._seen_names or len(self._seen_names) == _TIME_FIELDS_MAX:
                 continue
-            text = json.loads(match[1]).strip()
+            written = json.loads(match[1])
+            text = written.strip()
             if record.row is not None and (parts := split_date(text)) and parts[0].may_be_code:
                 continue  # The survey of its column has found no dates.
             is_unclear = has_unclear_zone(text) and not TEXT_NAME.search(name.decode())
             if match["after_date"] and not is_unclear:
                 continue  # A range reads this zone, or the word is no zone.
-            is_readable = parse_range_time(text) is not None and not is_unclear
+            is_missed = is_unclear or is_padded_iso_date(written)
+            is_readable = parse_range_time(text) is not None and not is_missed
             if not is_readable or is_rounded(text):
                 self._seen_names.add(name)
                 self._add_time(record, match[1], is_readable=is_readable)
@@ -186,9 +189,10 @@ class TimeFieldCheck:
 
 def _needs_option(record: SourceRecord, unreadable: bytes) -> bool:
     """Another spelling may stand beside a readable time, as in CloudTrail's records."""
-    if _ISO_TIME.match(unreadable):  # Anybody would expect a range to find it.
-        return True
-    return not is_rounded(json.loads(unreadable)) and not _has_readable_time(record)
+    text = json.loads(unreadable)
+    if _ISO_TIME.match(unreadable) and not is_padded_iso_date(text):
+        return True  # Anybody would expect a range to find it.
+    return not is_rounded(text) and not _has_readable_time(record)
 
 
 def _has_readable_time(record: SourceRecord) -> bool:
@@ -200,7 +204,10 @@ def _has_readable_time(record: SourceRecord) -> bool:
 
 
 def _is_readable_iso_time(value: bytes) -> bool:
-    return _ISO_TIME.match(value) is not None and not has_unclear_zone(json.loads(value))
+    if not _ISO_TIME.match(value):
+        return False
+    text = json.loads(value)
+    return not (has_unclear_zone(text) or is_padded_iso_date(text))
 
 
 def _describe_time(record: SourceRecord, path: str, json_text: str) -> str:
