@@ -19,7 +19,7 @@ from replog.core.topics import ALL_TOPICS, KeyScope
 from replog.core.types import NO_ENTRY, EntryId
 
 KEY_WINDOW_ENTRIES = 100_000
-"""How many recent entries have their keys remembered: about 30 MB if each has a key."""
+"""How many recent entries have their keys remembered: about 25 MB if each has a key."""
 
 
 type _StoredIds = EntryId | tuple[EntryId, ...]
