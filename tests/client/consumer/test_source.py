@@ -1,5 +1,7 @@
 """How far a page or a stream lets a consumer advance, and which logs it refuses."""
 
+import json
+
 import pytest
 
 from replog.client.consumer.source import ConsumerSource, resolve_start
@@ -85,3 +87,32 @@ def test_cursor_or_checkpoint_of_another_log_is_no_place_to_start():
         assert "min_id=4-00000000" in step(resolving).request.path
         with pytest.raises(OtherLogError):
             step(resolving, refusal)
+
+
+def test_checkpoint_of_an_earlier_log_is_checked_by_a_node_that_knows_the_present_one():
+    resolving = resolve_offset(Stepper(A).calls.retrier, "000000000000004-00000000", LOG)
+    assert f"from=1-{LOG}" in step(resolving).request.path
+    assert finish(resolving, page()) == 4
+
+
+def check_secondary(first_log_id="first"):
+    """Start to check the log of a secondary that reports another id than the source's."""
+    source = new_source()
+    source.retrier.nodes.first_log_id = "first"
+    checking = source.check_log()
+    step(checking)
+    status = {"role": "secondary", "status": "ok", "log_id": "0" * 32, "first_log_id": first_log_id}
+    step(checking, NodeResponse(A, 200, {}, json.dumps(status).encode()))
+    return checking
+
+
+@pytest.mark.parametrize("response", [page(), NodeResponse(A, 503, {}, b"")])
+def test_secondary_that_lacks_the_newest_id_holds_no_other_log(response):
+    assert finish(check_secondary(), response) is None
+
+
+def test_secondary_that_has_caught_up_or_is_of_another_cluster_holds_another_log():
+    with pytest.raises(OtherLogError):
+        step(check_secondary(), page(headers={"log-next": "6-00000000"}))
+    with pytest.raises(OtherLogError):
+        check_secondary(first_log_id="other")

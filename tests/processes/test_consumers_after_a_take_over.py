@@ -1,0 +1,120 @@
+"""A consumer follows the master's log after a take-over, whichever id another node reports."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from threading import Event
+
+import pytest
+
+from replog import Client, OtherLogError
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster
+from tests.support.lost_entries import append
+from tests.support.waiting import DEADLINE_S, wait_until
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with ProcessCluster(tmp_path, failover=True) as cluster:
+        cluster.start_all()
+        cluster.wait_voting(*cluster.nodes)
+        yield cluster
+
+
+def connect(cluster, *names):
+    return Client([cluster.url(name) for name in names], retry_for=DEADLINE_S)
+
+
+def write(cluster, name, text, count, w):
+    with connect(cluster, name) as client:
+        return append(client, text, count, w=w)
+
+
+def take_over(cluster, name):
+    (cluster.node[name].data / "take-over").touch()
+    cluster.start(name)
+    cluster.wait_ready(name)
+
+
+def take_over_while_s2_lags(cluster):
+    """Make S1 the master. S2 follows it, but stores no batch, and so reports the previous id."""
+    cluster.request(S2, "PUT", "/delay", '{"seconds": 3600}').raise_for_status()
+    cluster.kill(MASTER)
+    cluster.kill(S1)
+    take_over(cluster, S1)
+
+
+@contextmanager
+def consuming(cluster, *names, has_checkpoint=False):
+    """Run a consumer, and yield a function that waits until it has handled the given messages."""
+    handled = []
+    stop = Event()
+
+    def checkpoint():
+        return handled[-1].checkpoint if handled else 0
+
+    def wait_for(messages):
+        def is_done():
+            return running.done() or any(entry.message == messages[-1] for entry in handled)
+
+        wait_until(is_done, f"{messages[-1]} is handled")
+        if running.done():
+            running.result()
+        assert list(dict.fromkeys(entry.message for entry in handled)) == messages
+
+    with connect(cluster, *names) as client, ThreadPoolExecutor() as threads:
+        after = checkpoint if has_checkpoint else None
+        running = threads.submit(client.consume, "mailer", handled.append, after=after, stop=stop)
+        try:
+            yield wait_for
+        finally:
+            stop.set()
+
+
+@pytest.mark.parametrize("has_checkpoint", [False, True])
+def test_consumer_continues_although_its_node_lacks_the_new_log_id(cluster, has_checkpoint):
+    old = write(cluster, MASTER, "old", 2, w="all")
+    with consuming(cluster, S2, S1, has_checkpoint=has_checkpoint) as wait_for:
+        wait_for(old)
+        take_over_while_s2_lags(cluster)
+        new = write(cluster, S1, "new", 2, w=1)
+        wait_for(old + new)
+
+
+@pytest.fixture
+def uneven_cluster(tmp_path):
+    """A fixed master and S2 have the entries `lost`. S1 is stopped, and lacks them."""
+    with ProcessCluster(tmp_path) as cluster:
+        cluster.start_all()
+        with connect(cluster, MASTER) as client:  # The consumer itself must survive.
+            client.consume("mailer", print, until_now=True)
+        write(cluster, MASTER, "kept", 1, w="all")
+        cluster.stop(S1)
+        write(cluster, MASTER, "lost", 2, w=2)
+        with connect(cluster, S2) as client:
+            wait_until(lambda: len(list(client.read())) == 3, "S2 shows the lost entries")
+        yield cluster
+
+
+def promote_without_s2(cluster):
+    """Make S1 the master. S2 keeps serving the lost entries under the previous id."""
+    cluster.kill(MASTER)
+    cluster.node[S1].role = "master"
+    take_over(cluster, S1)
+    return write(cluster, S1, "new", 4, w=1)
+
+
+def test_consumer_of_a_lost_entry_stops_although_its_node_accepts_the_checkpoint(uneven_cluster):
+    cluster = uneven_cluster
+    with consuming(cluster, S2, S1, has_checkpoint=True) as wait_for:
+        wait_for(["kept 0", "lost 0", "lost 1"])
+        new = promote_without_s2(cluster)
+        with pytest.raises(OtherLogError) as refusal:
+            wait_for(new)
+    assert refusal.value.resume.startswith("2-")
+
+
+def test_consumer_that_starts_at_a_node_with_lost_entries_skips_no_new_entry(uneven_cluster):
+    cluster = uneven_cluster
+    new = promote_without_s2(cluster)
+    with consuming(cluster, S2, S1) as wait_for:
+        wait_for(["kept 0", *new])
