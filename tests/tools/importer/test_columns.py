@@ -260,9 +260,38 @@ def test_text_keeps_the_spaces_around_a_date(column, name, cells, options):
     assert column(cells, name, **options) == cells
 
 
+def test_date_loses_the_full_name_of_the_weekday_before_it(column):
+    cells = ["Wednesday, 28 January 2026", "Thurs 29/01/2026", "Montag, 26. Januar 2026"]
+    assert column(cells) == ["2026-01-28", "2026-01-29", "2026-01-26"]
+
+
 def test_iso_date_loses_the_weekday_before_it(column):
     cells = ["Tue 2026-01-27", "Tue 2026-01-27 14:00:01 CET", "2026-01-27 14:00:01 CET"]
     assert column(cells) == ["2026-01-27", "2026-01-27T14:00:01 CET", cells[-1]]
+
+
+@pytest.mark.parametrize("plain", [0, 3000])
+@pytest.mark.parametrize(
+    ("cell", "iso"),
+    [
+        ("2026-01-27 Tue", "2026-01-27"),
+        ("2026-01-27 (Tue)", "2026-01-27"),
+        ("2026-01-27, Tuesday", "2026-01-27"),
+        ("2026-01-31 SAT", "2026-01-31"),
+        ("27.01.2026 Tues.", "2026-01-27"),
+        ("2026-01-27 Tue 14:00", "2026-01-27T14:00"),
+        ("2026-01-27 2 PM", "2026-01-27T14:00"),
+        ("2026-01-27 2\u202fPM", "2026-01-27T14:00"),
+        ("2026-01-27 2 PM +01:00", "2026-01-27T14:00 +01:00"),
+        ("2026-01-27 2 PM Europe/Berlin", "2026-01-27T14:00 Europe/Berlin"),
+        ("2026-01-27 12am", "2026-01-27T00:00"),
+        ("2026-01-27 (Tue) 11 a.m. EST", "2026-01-27T11:00 EST"),
+        ("Jan 27, 2026 at 2 PM", "2026-01-27T14:00"),
+    ],
+)
+def test_date_before_a_weekday_or_an_hour_without_minutes_is_respelled(column, plain, cell, iso):
+    others = ["2026-01-26 09:00"] * plain
+    assert column([*others, cell]) == [*others, iso]
 
 
 def test_column_takes_the_order_of_day_and_month_from_another_one(read):

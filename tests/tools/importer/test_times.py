@@ -485,6 +485,7 @@ def table(*values):
         ("2024-01-27 00:00:07.369 CST", "America/Chicago"),
         ("2024-01-27T00:00:07 CST", "Asia/Shanghai"),
         ("1/27/2024 2:00 PM CST", "America/Chicago"),
+        ("2024-01-27 2 PM CST", "America/Chicago"),
         ("2024-06-27 2:00 PM (ist)", "Asia/Kolkata"),
         ("2024-06-27 14:00 Pacific Daylight Time", "America/Los_Angeles"),
         ("2024-06-27 14:00 Eastern", None),
@@ -570,6 +571,52 @@ def test_json_whose_only_time_is_a_padded_iso_date_needs_the_time_or_text_option
     assert json.loads(message)["@timestamp"].startswith("2024-01-27")
     assert read(records(value), text=("event.at",))
     assert read(json.dumps({"at": "2024-01-27T14:00Z", "due": value}))
+
+
+@pytest.mark.parametrize(
+    ("value", "timestamp"),
+    [
+        ("2024-01-27 Sat", "2024-01-27"),
+        ("2024-01-27 SAT", "2024-01-27"),
+        ("2024-01-27 (Sat)", "2024-01-27"),
+        ("2024-01-27, Saturday", "2024-01-27"),
+        ("01/27/2024 Sat", "2024-01-27"),
+        ("2024-01-27 Sat 14:00", "2024-01-27T22:00:00Z"),
+        ("2024-01-27 2 PM", "2024-01-27T22:00:00Z"),
+        ("2024-01-27 11am PST", "2024-01-27T19:00:00Z"),
+        ("Jan 27, 2024 at 2 PM", "2024-01-27T22:00:00Z"),
+    ],
+)
+def test_json_with_a_weekday_or_an_hour_without_minutes_needs_the_time_or_text_option(
+    read, value, timestamp
+):
+    with pytest.raises(InputError, match=r"no range can read.*--time event\.at.*--text event\.at"):
+        read(records(value))
+    [message] = read(records(value), time="event.at", **PACIFIC)
+    assert json.loads(message)["@timestamp"] == timestamp
+    assert read(records(value), text=("event.at",))
+
+
+@pytest.mark.parametrize("write", [records, table])
+@pytest.mark.parametrize(
+    "value",
+    [
+        "2024-01-27 DRAFT",
+        "2024-01-27 Monthly",
+        "2024-01-27 Saturday Club",
+        "2024-01-27 2 PM meeting",
+        "2024-01-27 2 Amps",
+        "2024-01-27 45 PM",
+        "2024-01-27 14:00 Sat",
+        "Monthly 2024-01-27",
+        "Wedding 2024-01-27",
+    ],
+)
+def test_label_with_a_date_stays_as_written(read, warnings_of, write, value):
+    assert not warnings_of(write(value))
+    [message] = read(write(value))
+    assert value in message
+    assert "@original" not in message
 
 
 def test_space_after_a_clock_needs_no_option(warnings_of):

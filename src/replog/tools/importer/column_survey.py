@@ -22,11 +22,10 @@ from replog.tools.importer.amounts import (
     classify_amount,
 )
 from replog.tools.importer.dates import (
-    ISO_DATE,
     WrittenDate,
     date_before_zone,
     has_unclear_zone,
-    is_padded_iso_date,
+    is_regular_iso_date,
     lacks_year,
     read_date,
     split_date,
@@ -113,7 +112,7 @@ class _Shape(NamedTuple):
 @lru_cache(maxsize=4096)
 def _classify(shape: bytes) -> _Shape:
     text = shape.decode()
-    is_iso_date = ISO_DATE.match(text) is not None and not is_padded_iso_date(text)
+    is_iso_date = is_regular_iso_date(text)
     may_be_other_date = not is_iso_date and bool(split_date(text) or _WITH_MONTH_NAME.match(text))
     is_incomplete_time = lacks_year(text) or date_before_zone(text) is not None
     kind, currency = classify_amount(text)

@@ -16,9 +16,9 @@ from replog.tools.importer.amounts import respell_amount
 from replog.tools.importer.clocks import CLOCKS, split_clock
 from replog.tools.importer.column_survey import TEXT_NAME, ColumnSurvey, is_recent_date, nest
 from replog.tools.importer.dates import (
-    ISO_DATE,
     DateOrder,
     DateReader,
+    is_regular_iso_date,
     iso_clock,
     order_of_format,
     split_date,
@@ -272,7 +272,7 @@ def _respell_date(reader: DateReader, cell: str) -> str:
     iso = reader.to_iso(date)
     if iso is None:
         return cell
-    if iso == str(date) and ISO_DATE.match(cell):
+    if iso == str(date) and is_regular_iso_date(cell.strip()):
         return cell.strip()
     if not clock:
         return iso

@@ -14,10 +14,20 @@ from replog.query.instants import named_zone, parse_stored_time, stored_instant
 from replog.query.zones import AMBIGUOUS_ABBREVIATIONS, zone_of_time
 from replog.tools.importer.months import MONTH_NAME, is_english_month, read_month
 
-_WEEKDAY: Final = re.compile(r"^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? ", re.IGNORECASE)
+WEEKDAY: Final = r"(?i:(?:mon|tues?|wed(?:nes|s)?|thu(?:rs?)?|fri|sat(?:ur)?|sun)(?:day)?|montag)"
+"""Whole names only, because `Monthly 2026-01-27` is a label."""
+WEEKDAY_AFTER_DATE: Final = rf"(?:,?\s+\(?{WEEKDAY}\.?\)?)"
+_ZONE_AFTER_HOUR: Final = r"(?:[A-Z]{1,3}T|UTC|[-+]\d\d:?\d\d|[A-Z]\w+/[-\w/]+)"
+AFTER_HOUR: Final = rf"(?:\s?[AaPp]\.?[Mm]\.?(?:[ ]{_ZONE_AFTER_HOUR})?)"
+"""What makes a number an hour without minutes, as in `2 PM` or `2pm EST`."""
+_WEEKDAY: Final = re.compile(rf"^{WEEKDAY},? ")
+_HOUR_WITHOUT_MINUTES: Final = re.compile(rf"^[0-9][0-9]?(?={AFTER_HOUR})")
 _YEAR_AFTER_CLOCK: Final = re.compile(r"^([A-Za-z]{3} \d\d?)( \d\d:.*?)( \d{4})\b")
 """`date` and git write `Mar 24 14:42:35 2024`."""
-_CLOCK_AFTER_DATE: Final = r"(?:(?:[T:]|,?[ ](?:at[ ]|[-@][ ])?)([0-9][0-9]?[:.].*))?"
+_BEFORE_CLOCK: Final = r"(?:[T:]|,?[ ](?:at[ ]|[-@][ ])?)"
+_CLOCK_AFTER_DATE: Final = (
+    rf"{WEEKDAY_AFTER_DATE}?(?:{_BEFORE_CLOCK}([0-9][0-9]?(?:[:.].*|{AFTER_HOUR})))?"
+)
 _DATE_AND_CLOCK: Final = re.compile(
     rf"""
     ([0-9]{{1,4}} | [^\W\d]{{3,12}}) (?:st|nd|rd|th|er)? ([-/. ]) [ ]? (?:de[ ])?
@@ -50,7 +60,13 @@ _DATE_AND_ZONE: Final = re.compile(
 _USUAL_ZONE_NAME: Final = re.compile(r"[A-Z]{2}T|[A-Za-z ]+ (?:Standard|Daylight|Summer) Time")
 """More words follow a date than a clock, so `DRAFT` or `Lunch Time` is no zone there."""
 ISO_DATE: Final = re.compile(r"\s*\d{4}-\d\d-\d\d")
-_PADDED_ISO_DATE: Final = re.compile(r"\s+\d{4}-\d\d-\d\d|\d{4}-\d\d-\d\d\s+\Z")
+_IRREGULAR_ISO_DATE: Final = re.compile(
+    rf"""
+    \s+ \d{{4}}-\d\d-\d\d
+    | \d{{4}}-\d\d-\d\d (?: \s+\Z | {WEEKDAY_AFTER_DATE} | {_BEFORE_CLOCK} \d\d? {AFTER_HOUR} )
+    """,
+    re.VERBOSE,
+)
 ANY_DATE: Final = re.compile(
     rf"""
     (?<![\d.]) (?: \d{{4}} [-/.] \d\d? [-/.] \d\d? | \d\d? [-/.] \d\d? [-/.] (?:\d\d){{1,2}} )
@@ -118,7 +134,8 @@ def split_date(text: str) -> tuple[WrittenDate, str] | None:
     match = _DATE_AND_CLOCK.fullmatch(text) or _JOINED_DATE_AND_CLOCK.fullmatch(text)
     if match is None:
         return None
-    return WrittenDate(*match.group(1, 2, 3, 4)), match[5] or ""
+    clock = _HOUR_WITHOUT_MINUTES.sub(r"\g<0>:00", match[5] or "")
+    return WrittenDate(*match.group(1, 2, 3, 4)), clock
 
 
 @lru_cache(maxsize=16_384)
@@ -170,9 +187,17 @@ def is_date(text: str) -> bool:
     return parts is not None and not parts[1] and bool(read_date(parts[0]))
 
 
-def is_padded_iso_date(text: str) -> bool:
-    """Return whether spaces keep a range from reading an ISO date. Those after a clock do not."""
-    return _PADDED_ISO_DATE.match(text) is not None and split_date(text) is not None
+def is_irregular_iso_date(text: str) -> bool:
+    """Return whether `text` starts with an ISO date, but must be respelled for a range.
+
+    The cause is a space around the date, a weekday after it, or an hour without minutes.
+    """
+    return _IRREGULAR_ISO_DATE.match(text) is not None and split_date(text) is not None
+
+
+def is_regular_iso_date(text: str) -> bool:
+    """Return whether `text` starts with an ISO date, and is not to be respelled."""
+    return ISO_DATE.match(text) is not None and not is_irregular_iso_date(text)
 
 
 def lacks_year(text: str) -> bool:
@@ -184,7 +209,7 @@ def date_before_zone(text: str) -> str | None:
     """Return what may be a date, if only a zone follows it, as in `2026-01-27 CST`."""
     if (match := _DATE_AND_ZONE.fullmatch(text.strip())) is None:
         return None
-    if (parts := split_date(match["date"])) is None:
+    if (parts := split_date(match["date"])) is None or split_date(text):  # `SAT` is a weekday.
         return None
     date, clock = parts
     may_be_size = date.has_short_year and date.separator != "/" and not date.month_name
@@ -203,7 +228,7 @@ def has_unclear_zone(text: str) -> bool:
     """Return whether a time or a date ends in a zone such as `CST`, which a range cannot apply."""
     if date := date_before_zone(text):
         return is_date(date) and stored_instant(text.strip()) is None
-    if not ISO_DATE.match(text) and (parts := split_date(text)):
+    if not is_regular_iso_date(text.strip()) and (parts := split_date(text)):
         text = f"2000-01-01 {parts[1]}"
     time = parse_stored_time(text.strip())
     if time is None or time.has_offset or named_zone(time) is not None:

@@ -12,7 +12,15 @@ from typing import Final
 
 from replog.tools.importer.column_survey import TEXT_NAME
 from replog.tools.importer.columns import ORIGINAL
-from replog.tools.importer.dates import has_unclear_zone, is_padded_iso_date, lacks_year, split_date
+from replog.tools.importer.dates import (
+    AFTER_HOUR,
+    WEEKDAY,
+    WEEKDAY_AFTER_DATE,
+    has_unclear_zone,
+    is_irregular_iso_date,
+    lacks_year,
+    split_date,
+)
 from replog.tools.importer.fields import decode_fields, find_field, walk_fields
 from replog.tools.importer.months import MONTHS
 from replog.tools.importer.records import RecordBatch, SourceRecord
@@ -35,7 +43,7 @@ _MONTHS_IN_JSON: Final = dict.fromkeys(
 _DOUBTFUL_TIME: Final = re.compile(
     rb"""
     ":("[ ]*+(?=[\d\\/ADFJMNOSTW])
-      (?:(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)[a-z]*,?[ ])?
+      (?:%(weekday)b,?[ ])?
       (?: %(day)b %(separator)b %(day)b %(separator)b (?:%(year)b | \d\d(?=,?[ ]\d\d?:))
         | %(day)b \\?/ %(day)b \\?/ \d\d
         | %(year)b (?!-\d\d-\d\d) %(separator)b %(day)b %(separator)b %(day)b
@@ -46,10 +54,11 @@ _DOUBTFUL_TIME: Final = re.compile(
         | \\?/Date\([-+\d]+\)\\?/
         | 1[.,]\d{1,7} [eE]\+ (?:09|12|15|18)  # a rounded Unix time
         | %(year)b -?\d\d-?\d\d ,?[-T_ ] \d[\d:.,]++ (?i:[ ]?[ap]m\b)?+ [ ]? [(\[]? %(zone)b [)\]]?
-        | %(year)b -\d\d-\d\d (?=%(after_date)b [ ]*" | [ ]+")
+        | %(year)b -\d\d-\d\d (?=%(after_date)b [ ]*" | [ ]+" | %(weekday_after)b | %(hour)b)
         | (?<=[ ]) %(year)b -\d\d-\d\d
       )
-      (?:[-,:@ Tat]{1,5} \d\d?[:.]\d\d [^"]{0,50} | (?P<after_date>%(after_date)b))? [ ]*
+      %(weekday_after)b?
+      (?:[-,:@ Tat]{1,5} \d\d?[:.]\d\d [^"]{0,50} | %(hour)b | (?P<after_date>%(after_date)b))? [ ]*
     ")
     """
     % {
@@ -63,6 +72,9 @@ _DOUBTFUL_TIME: Final = re.compile(
             | [A-Z][A-Za-z]+ \\?/ [-+\w/\\]+ | [A-Z][A-Za-z. ]{1,30} [ ]Time)""",
         b"after_date": rb"""(?: Z | (?:[ ]?\+|[ ]-) \d\d:?\d\d
             | [ ] [(\[]? [A-Z] (?:[-\w ]|\\?/){1,40} [)\]]?)""",
+        b"weekday": WEEKDAY.encode(),
+        b"weekday_after": WEEKDAY_AFTER_DATE.encode(),
+        b"hour": rb"(?:[-,:@ Tat]{1,5} (?:1[0-2]|0?[1-9]) %b)" % AFTER_HOUR.encode(),
         b"separator": rb"(?:-|\.[ ]?|\\?/)",
     },
     re.VERBOSE,
@@ -135,7 +147,7 @@ class TimeFieldCheck:
             is_unclear = has_unclear_zone(text) and not TEXT_NAME.search(name.decode())
             if match["after_date"] and not is_unclear:
                 continue  # A range reads this zone, or the word is no zone.
-            is_missed = is_unclear or is_padded_iso_date(written)
+            is_missed = is_unclear or is_irregular_iso_date(written)
             is_readable = parse_range_time(text) is not None and not is_missed
             if not is_readable or is_rounded(text):
                 self._seen_names.add(name)
@@ -190,7 +202,7 @@ class TimeFieldCheck:
 def _needs_option(record: SourceRecord, unreadable: bytes) -> bool:
     """Another spelling may stand beside a readable time, as in CloudTrail's records."""
     text = json.loads(unreadable)
-    if _ISO_TIME.match(unreadable) and not is_padded_iso_date(text):
+    if _ISO_TIME.match(unreadable) and not is_irregular_iso_date(text):
         return True  # Anybody would expect a range to find it.
     return not is_rounded(text) and not _has_readable_time(record)
 
@@ -207,7 +219,7 @@ def _is_readable_iso_time(value: bytes) -> bool:
     if not _ISO_TIME.match(value):
         return False
     text = json.loads(value)
-    return not (has_unclear_zone(text) or is_padded_iso_date(text))
+    return not (has_unclear_zone(text) or is_irregular_iso_date(text))
 
 
 def _describe_time(record: SourceRecord, path: str, json_text: str) -> str:
