@@ -5,7 +5,14 @@ import pytest
 from replog.core import effects as do
 from replog.core.consumers import ConsumerOffsets, ConsumerState
 from replog.core.lineage import Lineage, record_name
-from replog.core.messages import Batches, CommitUpdate, Heartbeat, Welcome
+from replog.core.messages import (
+    Batches,
+    CommitUpdate,
+    Heartbeat,
+    ReadIndexRequest,
+    ReadIndexResponse,
+    Welcome,
+)
 from replog.core.types import Position
 from tests.core.harness.lone_node import LoneNode, single_voter
 
@@ -67,6 +74,23 @@ def test_follower_shows_the_entries_that_a_take_over_commits_only_with_the_new_i
 def test_follower_does_not_wait_for_the_new_id_to_show_shared_entries():
     follower = LoneNode(committed=1).boot().follow("a", 1001, losses=(Position(1001, 2),))
     assert follower.receive("a", CommitUpdate(1001, 2)).of(do.MakeVisible) == [do.MakeVisible(2)]
+
+
+def test_follower_serves_a_linearizable_read_only_with_the_new_id():
+    leader = LoneNode(committed=2)
+    old_head = leader.disk.head
+    leader.boot(takes_over=True)
+    epoch, losses = leader.core.epoch, leader.history.of(Welcome)[0].losses
+    batches = leader.report("a", old_head).of(Batches)
+    follower = LoneNode(committed=2).boot().follow("a", epoch, losses=losses)
+    waiting = follower.read(is_linearizable=True)
+    assert not waiting.of(ReadIndexRequest)
+    assert not waiting.of(do.AnswerRead)
+
+    [request] = follower.receive("a", *batches).of(ReadIndexRequest)
+    response = ReadIndexResponse(epoch, request.request_number, 2)
+    [answer] = follower.receive("a", response).of(do.AnswerRead)
+    assert answer.is_fresh_enough
 
 
 def test_fixed_master_names_no_new_id_before_it_has_stored_it():

@@ -80,6 +80,24 @@ def test_consumer_continues_although_its_node_lacks_the_new_log_id(cluster, has_
         wait_for(old + new)
 
 
+def test_secondary_that_lacks_the_new_log_id_is_not_caught_up_and_refuses_no_cursor(cluster):
+    write(cluster, MASTER, "old", 2, w="all")
+    take_over_while_s2_lags(cluster)
+    cursor = cluster.request(S1, "GET", "/logs?level=master").headers["log-next"]
+
+    def is_following():
+        master = cluster.request(S2, "GET", "/health").json()["master"] or {}
+        return (master.get("url"), master.get("link")) == (cluster.url(S1), "streaming")
+
+    wait_until(is_following, "S2 follows S1")
+    assert cluster.request(S2, "GET", "/logs?level=master&timeout=0.5").status_code == 503
+    assert cluster.request(S2, "GET", f"/logs?from={cursor}").status_code == 503
+    assert len(cluster.request(S2, "GET", "/logs?min_id=2").json()) == 2
+
+    cluster.request(S2, "PUT", "/delay", '{"seconds": 0}').raise_for_status()
+    assert cluster.request(S2, "GET", "/logs?level=master").headers["log-next"] == cursor
+
+
 @pytest.fixture
 def uneven_cluster(tmp_path):
     """A fixed master and S2 have the entries `lost`. S1 is stopped, and lacks them."""

@@ -117,13 +117,21 @@ class FollowerReads:
     def _can_request_read_index(self) -> bool:
         return self.has_leader and self._state.phase is LinkPhase.STREAMING
 
+    @property
+    def _lacks_log_id(self) -> bool:
+        state = self._state
+        return any(loss.epoch > state.durable_head.epoch for loss in state.leader_losses)
+
     def _request_read_index(self, out: list[Effect]) -> int:
         """Request a read index, and return the number of the request to wait for.
 
         Safety: a read never uses the request in flight. The leader may have responded to it before
         committing an entry that this read must see, so the read waits for the next request.
+
+        The request also waits until this node has the log's newest id. The batch with that id may
+        have no entries, so the node would count as caught up, and refuse the leader's cursors.
         """
-        if self._request_sent_at is not None:
+        if self._request_sent_at is not None or self._lacks_log_id:
             return self._request_number + 1
         state = self._state
         assert state.leader_link is not None
@@ -188,6 +196,8 @@ class FollowerReads:
         if self._fresh_reads.waiting:
             if self._state.phase is not LinkPhase.STREAMING or not self.has_leader:
                 self._fail_read_index_waiters(out)
+            elif self._fresh_reads.has_waiters_for_round(self._request_number + 1):
+                self._request_read_index(out)
             for read in self._fresh_reads.pop_visible(visible):
                 self._serve_or_requeue(read, out)
             for request in self._fresh_reads.pop_expired(self._state.now):
