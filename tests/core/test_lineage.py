@@ -93,6 +93,26 @@ def test_follower_serves_a_linearizable_read_only_with_the_new_id():
     assert answer.is_fresh_enough
 
 
+@pytest.mark.parametrize("lacks_id", [False, True])
+def test_follower_is_within_a_lag_only_with_the_new_id(lacks_id):
+    losses = (Position(1001, 2),) if lacks_id else ()
+    follower = LoneNode(committed=2).boot().follow("a", 1001, losses=losses)
+    follower.tick()
+    follower.receive("a", Heartbeat(1001, committed_id=2, follower_tick=follower.core.now))
+    [answer] = (follower.read(max_lag=2) + follower.tick(3)).of(do.AnswerRead)
+    assert answer.is_fresh_enough is not lacks_id
+    assert (answer.lag is None) is lacks_id
+
+
+def test_reads_that_expire_while_the_new_id_is_missing_are_forgotten():
+    follower = LoneNode(committed=2).boot().follow("a", 1001, losses=(Position(1001, 2),))
+    for request in range(200):
+        follower.read(request, is_linearizable=True, timeout=1)
+    assert len(follower.tick(2).of(do.AnswerRead)) == 200
+    [remembered] = follower.core.follower.reads._fresh_reads._by_round.values()
+    assert len(remembered) < 100
+
+
 def test_fixed_master_names_no_new_id_before_it_has_stored_it():
     leader = single_voter(is_fixed=True)
     leader.report("ac")

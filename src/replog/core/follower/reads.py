@@ -29,7 +29,7 @@ class FollowerReads:
 
     Attributes:
         caught_up_at: the last tick at which all entries that the leader had committed were visible
-            here; None if that has not happened since this node started.
+            here, under the log's newest id; None if that has not happened since this node started.
     """
 
     def __init__(self, state: RaftState, health: FailureDetector) -> None:
@@ -168,10 +168,9 @@ class FollowerReads:
         state = self._state
         if state.phase is LinkPhase.STREAMING:
             self._last_streaming_at = state.now
-            if self._commit_sample is not None and state.visible_id >= self._commit_sample[0]:
-                self.caught_up_at = max(
-                    self.caught_up_at or self._commit_sample[1], self._commit_sample[1]
-                )
+            sample = self._commit_sample
+            if sample is not None and state.visible_id >= sample[0] and not self._lacks_log_id:
+                self.caught_up_at = max(self.caught_up_at or sample[1], sample[1])
                 self._commit_sample = None
         else:
             if state.phase not in {LinkPhase.PREPARING_REPORT, LinkPhase.PROBING}:
@@ -425,7 +424,7 @@ class FreshReads:
             self._prune_heaps()
 
     def _prune_heaps(self) -> None:
-        """Drop the heap items of finished reads, to bound memory."""
+        """Drop the items of finished reads, to bound memory."""
         limit = 2 * len(self.waiting) + 64
         if len(self._by_target_id) > limit:
             self._by_target_id = [item for item in self._by_target_id if item[1] in self.waiting]
@@ -433,3 +432,6 @@ class FreshReads:
         if len(self._by_deadline) > limit:
             self._by_deadline = [due for due in self._by_deadline if due[1] in self.waiting]
             heapq.heapify(self._by_deadline)
+        for requests in self._by_round.values():
+            if len(requests) > limit:
+                requests[:] = [request for request in requests if request in self.waiting]
