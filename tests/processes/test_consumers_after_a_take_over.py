@@ -4,6 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from threading import Event
 
+import httpx2
 import pytest
 
 from replog import Client, OtherLogError
@@ -20,8 +21,9 @@ def cluster(tmp_path):
         yield cluster
 
 
-def connect(cluster, *names):
-    return Client([cluster.url(name) for name in names], retry_for=DEADLINE_S)
+def connect(cluster, *names, transport=None):
+    urls = [cluster.url(name) for name in names]
+    return Client(urls, retry_for=DEADLINE_S, transport=transport)
 
 
 def write(cluster, name, text, count, w):
@@ -33,6 +35,8 @@ def take_over(cluster, name):
     (cluster.node[name].data / "take-over").touch()
     cluster.start(name)
     cluster.wait_ready(name)
+    # Until its promotion, the node can be ready as a secondary without a master.
+    cluster.wait_ready(name, "/logs?level=master&limit=0")
 
 
 def take_over_while_s2_lags(cluster):
@@ -44,7 +48,7 @@ def take_over_while_s2_lags(cluster):
 
 
 @contextmanager
-def consuming(cluster, *names, has_checkpoint=False):
+def consuming(cluster, *names, has_checkpoint=False, transport=None):
     """Run a consumer, and yield a function that waits until it has handled the given messages."""
     handled = []
     stop = Event()
@@ -61,7 +65,7 @@ def consuming(cluster, *names, has_checkpoint=False):
             running.result()
         assert list(dict.fromkeys(entry.message for entry in handled)) == messages
 
-    with connect(cluster, *names) as client, ThreadPoolExecutor() as threads:
+    with connect(cluster, *names, transport=transport) as client, ThreadPoolExecutor() as threads:
         after = checkpoint if has_checkpoint else None
         running = threads.submit(client.consume, "mailer", handled.append, after=after, stop=stop)
         try:
@@ -136,3 +140,47 @@ def test_consumer_that_starts_at_a_node_with_lost_entries_skips_no_new_entry(une
     new = promote_without_s2(cluster)
     with consuming(cluster, S2, S1) as wait_for:
         wait_for(["kept 0", *new])
+
+
+class BalancerThatPrefersS2(httpx2.HTTPTransport):
+    """Sends each read to S2, and to S1 only after a 503. All other requests go to S1."""
+
+    def __init__(self, cluster):
+        super().__init__()
+        self._nodes = cluster.node
+
+    def handle_request(self, request):
+        if request.method == "GET":
+            response = self._send_to(S2, request)
+            if response.status_code != 503:
+                return response
+            response.close()
+        return self._send_to(S1, request)
+
+    def _send_to(self, name, request):
+        request.url = request.url.copy_with(port=self._nodes[name].port)
+        return super().handle_request(request)
+
+
+def test_consumer_behind_a_balancer_with_lost_entries_skips_no_new_entry(uneven_cluster):
+    cluster = uneven_cluster
+    new = promote_without_s2(cluster)
+    with consuming(cluster, S1, transport=BalancerThatPrefersS2(cluster)) as wait_for:
+        wait_for(["kept 0", *new])
+
+
+def test_cursor_after_lost_entries_is_no_start_although_a_node_accepts_it(uneven_cluster):
+    cluster = uneven_cluster
+    cursor = cluster.request(S2, "GET", "/logs").headers["log-next"]
+    promote_without_s2(cluster)
+    with connect(cluster, S1, transport=BalancerThatPrefersS2(cluster)) as client:
+        with pytest.raises(OtherLogError):
+            client.set_consumer("indexer", cursor)
+        with pytest.raises(OtherLogError) as refusal:
+            client.consume("indexer", print, if_new=cursor, until_now=True)
+        assert [consumer.name for consumer in client.consumers()] == ["mailer"]
+
+    handled = []
+    with connect(cluster, S1, transport=BalancerThatPrefersS2(cluster)) as client:
+        client.consume("indexer", handled.append, if_new=refusal.value.resume, until_now=True)
+    assert [entry.message for entry in handled] == ["new 0", "new 1", "new 2", "new 3"]

@@ -7,6 +7,7 @@ import pytest
 from replog.client.consumer.source import ConsumerSource, resolve_start
 from replog.client.errors import OtherLogError
 from replog.client.reading.restored_logs import resolve_offset
+from replog.client.results import LeasedConsumer
 from replog.client.wire import ConsistencyRequirement, NodeResponse
 from replog.query.topic_filter import MATCH_ALL_FILTER
 from tests.client.stepper import A, Stepper, finish, step
@@ -95,11 +96,21 @@ def test_checkpoint_of_an_earlier_log_is_checked_by_a_node_that_knows_the_presen
     assert finish(resolving, page()) == 4
 
 
+def lease_of(log):
+    return LeasedConsumer(name="mailer", handled_id=0, lag=0, log=log)
+
+
+def test_lease_that_names_its_log_is_checked_without_a_request():
+    assert finish(new_source().check_lease(lease_of(LOG)), None) is None
+    with pytest.raises(OtherLogError, match=f"the master holds the log 00000000, not {LOG}"):
+        step(new_source().check_lease(lease_of("00000000")))
+
+
 def check_secondary(first_log_id="first"):
-    """Start to check the log of a secondary that reports another id than the source's."""
+    """Start to check a lease of 1.13.0 at a secondary that reports another id than the source's."""
     source = new_source()
     source.retrier.nodes.first_log_id = "first"
-    checking = source.check_log()
+    checking = source.check_lease(lease_of(""))
     step(checking)
     status = {"role": "secondary", "status": "ok", "log_id": "0" * 32, "first_log_id": first_log_id}
     step(checking, NodeResponse(A, 200, {}, json.dumps(status).encode()))

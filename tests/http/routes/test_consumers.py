@@ -111,6 +111,12 @@ def test_plain_commit_keeps_the_failed_entries_and_returns_the_external_offset(m
     assert (list(view["failed"]), view["external_id"]) == (["3"], 4)
 
 
+@pytest.mark.parametrize("token", ["admin", "acme"])
+def test_lease_names_the_present_log(master, token):
+    master.node.give_new_log_id("c" * 32, 5)
+    assert master.request(token, "POST", "/acme", {"holder": "a"}).json()["log"] == "cccccccc"
+
+
 @pytest.mark.parametrize("filters", ["topic=orders", 151 * "a", 7], ids=["text", "long", "number"])
 def test_commit_with_other_filters_than_checksums_is_refused(master, filters):
     body = {"lease": "1-1", "handled_id": 5, "filters": filters}
