@@ -8,6 +8,7 @@ import httpx2
 import pytest
 
 from replog import Client, OtherLogError
+from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster
 from tests.support.lost_entries import append
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -184,3 +185,23 @@ def test_cursor_after_lost_entries_is_no_start_although_a_node_accepts_it(uneven
     with connect(cluster, S1, transport=BalancerThatPrefersS2(cluster)) as client:
         client.consume("indexer", handled.append, if_new=refusal.value.resume, until_now=True)
     assert [entry.message for entry in handled] == ["new 0", "new 1", "new 2", "new 3"]
+
+
+def test_existing_consumer_needs_no_node_that_accepts_its_unused_cursor(tmp_path):
+    with ProcessCluster(tmp_path) as cluster:
+        cluster.start_all()
+        with connect(cluster, MASTER) as client:
+            client.set_consumer("mailer", "start")
+            client.set_consumer("indexer", "start")
+        old = write(cluster, MASTER, "old", 2, w="all")
+        other_cursor = "2-00000000"
+
+        handled = []
+        with connect(cluster, S2) as client:
+            client.consume("mailer", handled.append, if_new=other_cursor, until_now=True)
+        assert [entry.message for entry in handled] == old
+
+        options = ["--url", cluster.url(S2), "--if-new", other_cursor, "--until-now"]
+        result = invoke("consume", "indexer", *options, "--", "true")
+        assert result.exit_code == 0, result.output
+        assert cluster.request(MASTER, "GET", "/consumers/indexer").json()["handled_id"] == 2

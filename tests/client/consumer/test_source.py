@@ -81,13 +81,18 @@ def test_cursor_or_checkpoint_of_another_log_is_no_place_to_start():
     problem = b'{"type":"/problems/other-log","title":"Other log","status":409,"detail":"no"}'
     refusal = NodeResponse(A, 409, {"content-type": "application/problem+json"}, problem)
     for resolving in (
-        resolve_start(retrier, "5-00000000", "if_new"),
         resolve_offset(retrier, "000000000000004-00000000", LOG),
         resolve_offset(retrier, "000000000000004-00000000", ""),
     ):
         assert "min_id=4-00000000" in step(resolving).request.path
         with pytest.raises(OtherLogError):
             step(resolving, refusal)
+
+    resolving = resolve_start(retrier, "5-00000000", "if_new")
+    assert "min_id" not in step(resolving).request.path  # It may wait for a master without limit.
+    assert "min_id=4-00000000&level=master" in step(resolving, page()).request.path
+    with pytest.raises(OtherLogError):
+        step(resolving, refusal)
 
 
 def test_checkpoint_of_an_earlier_log_is_checked_by_a_node_that_knows_the_present_one():
