@@ -205,3 +205,17 @@ def test_existing_consumer_needs_no_node_that_accepts_its_unused_cursor(tmp_path
         result = invoke("consume", "indexer", *options, "--", "true")
         assert result.exit_code == 0, result.output
         assert cluster.request(MASTER, "GET", "/consumers/indexer").json()["handled_id"] == 2
+
+        options = ["--url", cluster.url(S2), "--if-new", "0-00000000", "--until-now"]
+        assert invoke("consume", "indexer", *options, "--", "true").exit_code == 2
+
+
+def test_broken_database_keeps_no_lease_because_of_an_unused_cursor(cluster):
+    def read_checkpoint():
+        raise ConnectionError("the database is down")
+
+    with connect(cluster, MASTER) as client:
+        client.set_consumer("mailer", "start")
+        with pytest.raises(ConnectionError, match="the database is down"):
+            client.consume("mailer", print, after=read_checkpoint, if_new="2-00000000")
+        assert [consumer.holder for consumer in client.consumers()] == [None]
