@@ -294,6 +294,84 @@ def test_date_before_a_weekday_or_an_hour_without_minutes_is_respelled(column, p
     assert column([*others, cell]) == [*others, iso]
 
 
+LONG_DATES = [
+    "Dienstag, 27. Januar 2026",
+    "Dienstag, den 27. Januar 2026",
+    "DIENSTAG, 27. JANUAR 2026",
+    "Di, 27.01.2026",
+    "Di. 27.01.2026",
+    "27.01.2026 (Di)",
+    "mardi 27 janvier 2026",
+    "mar. 27 janv. 2026",
+    "mar. 27/01/2026",
+    "Mar 27 01 2026",
+    "martes, 27 de enero de 2026",
+    "martedì 27 gennaio 2026",
+    "terça-feira, 27 de janeiro de 2026",
+    "dinsdag 27 januari 2026",
+    "tirsdag den 27. januar 2026",
+    "den 27 januari 2026",
+    "Tue. Jan 27, 2026",
+    "2026-01-27 (火)",
+    "2026/01/27(火)",
+    "2026年1月27日(火)",
+    "2026年1月27日星期二",
+    "2026년 1월 27일 화요일",
+]
+
+
+@pytest.mark.parametrize("cell", LONG_DATES)
+def test_date_with_a_weekday_in_another_language_is_respelled(column, cell):
+    assert column([cell]) == ["2026-01-27"]
+    assert column([f"{cell} 14:00"]) == ["2026-01-27T14:00"]
+
+
+@pytest.mark.parametrize(
+    ("cell", "iso"),
+    [
+        ("Mar 24, 2026", "2026-03-24"),
+        ("mar. 24, 2026 14:42:35", "2026-03-24T14:42:35"),
+        ("Mar 24 14:42:35 2026", "2026-03-24T14:42:35"),
+        ("Tue Mar 24 14:42:35 2026", "2026-03-24T14:42:35"),
+        ("mar 24 mar 2026", "2026-03-24"),
+    ],
+)
+def test_march_is_not_taken_for_a_tuesday(column, cell, iso):
+    assert column([cell]) == [iso]
+
+
+@pytest.mark.parametrize(
+    ("name", "cell"),
+    [
+        ("Data", "wtorek, 27 stycznia 2026"),
+        ("Päivä", "tiistai 27. tammikuuta 2026"),
+        ("Date", "27 Ocak 2026 Salı"),
+        ("Date", "wt., 27.01.2026"),
+        ("Date", "2026-01-27 wtorek"),
+        ("Datum", "ca. 27.01.2026"),
+    ],
+)
+def test_date_beside_an_unknown_word_is_refused_unless_it_is_to_stay_text(column, name, cell):
+    with pytest.raises(InputError, match=r"cannot be read as a date.*--text"):
+        column([cell], name)
+    assert column([cell], name, text=(name,)) == [cell]
+
+
+@pytest.mark.parametrize(
+    ("name", "cells"),
+    [
+        ("order", ["SO 2026-01-27", "DO 27.01.2026"]),
+        ("status", ["Due 27 January 2026", "paid 27.01.2026"]),
+        ("event", ["Sprint 12 Review 2026"]),
+        ("note", ["wtorek, 27 stycznia 2026"]),
+        ("signed", ["Sam 27.01.2026", "Ann 28.01.2026", "Bob 29.01.2026"]),
+        ("Date", ["2026-01-27 UTC", "2026-01-27 14:00 CET", "2026-01-27 Europe/Berlin"]),
+    ],
+)
+def test_word_beside_a_date_that_is_no_weekday_stays(column, name, cells):
+    assert column(cells, name) == cells
+
+
 def test_column_takes_the_order_of_day_and_month_from_another_one(read):
     [message] = read("booked,valued\n24/03/2026,01/04/2026\n")
     assert json.loads(message)["valued"] == "2026-04-01"

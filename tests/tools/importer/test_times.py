@@ -716,3 +716,29 @@ def test_replacing_a_timestamp_keeps_every_other_byte(read):
     assert read(f'{{{others},"@timestamp":"24.3.2025"}}', time="@timestamp") == [
         f'{{"@timestamp":"2025-03-24",{others},"@timestamp_2":"24.3.2025"}}'
     ]
+
+
+@pytest.mark.parametrize("is_escaped", [False, True])
+@pytest.mark.parametrize(
+    "value",
+    [
+        "Dienstag, 27. Januar 2026",
+        "terça-feira, 27 de janeiro de 2026",
+        "2026-01-27 (火)",
+        "2026年1月27日",
+        "2026年1月27日星期二",
+        "2026년 1월 27일 화요일",
+    ],
+)
+def test_json_with_a_date_in_another_language_needs_an_option(read, value, is_escaped):
+    text = json.dumps({"at": value}, ensure_ascii=is_escaped) + "\n"
+    with pytest.raises(InputError, match="--time at"):
+        read(text)
+    [message] = read(text, time="at")
+    assert json.loads(message)["@timestamp"] == "2026-01-27"
+
+
+@pytest.mark.parametrize("write", [records, table])
+def test_unclear_zone_after_a_date_and_its_weekday_is_refused(read, write):
+    with pytest.raises(InputError, match="zone no range can read"):
+        read(write("2026-01-27 Tue CST"))

@@ -14,6 +14,7 @@ from functools import lru_cache
 from itertools import compress, islice
 from typing import Final, NamedTuple
 
+from replog.query.instants import stored_instant
 from replog.tools.importer.amounts import (
     ACCOUNTING_ZERO,
     AMOUNT_NAME,
@@ -81,6 +82,10 @@ _WITH_MONTH_NAME: Final = re.compile(r"\s*\d\d?[-/. ]+[^\W\d]{3,}[-/., ]+\d\d")
 _DAY_WORD_AND_YEAR: Final = re.compile(
     r"\s*(?:[0-2]?\d|3[01])[-/. ]+[^\W\d]{3,}[-/., ]+(?:19|20)\d\d(?:,? \d\d?:.*| \w\.)?\s*"
 )
+_DATE_BESIDE_WORD: Final = re.compile(
+    r"\s*(?:(?P<before>[^\W\d]+)[.,]{0,2} )?(?P<date>\d.{4,40}\d)(?:,? \(?[^\W\d]+[.)]?)?\s*"
+)
+"""The word may be a weekday in another language, as in `wtorek, 27 stycznia 2026`."""
 _NUMBER_AND_CURRENCY: Final = re.compile(r"\s*[-+]?(?:\d[\d.,]* ?[A-Z]{3}|[A-Z]{3} -?\d[\d.,]*)\s*")
 
 
@@ -106,6 +111,7 @@ class _Shape(NamedTuple):
     is_iso_date: bool
     may_be_other_date: bool
     is_incomplete_time: bool
+    may_be_date_beside_word: bool
     has_unknown_currency: bool
 
 
@@ -115,11 +121,19 @@ def _classify(shape: bytes) -> _Shape:
     is_iso_date = is_regular_iso_date(text)
     may_be_other_date = not is_iso_date and bool(split_date(text) or _WITH_MONTH_NAME.match(text))
     is_incomplete_time = lacks_year(text) or date_before_zone(text) is not None
+    is_known_time = is_incomplete_time or split_date(text) is not None
+    may_be_date_beside_word = not is_known_time and _DATE_BESIDE_WORD.fullmatch(text) is not None
     kind, currency = classify_amount(text)
     is_unread = kind is CellKind.TEXT_WITH_DIGITS
     has_unknown_currency = is_unread and _NUMBER_AND_CURRENCY.fullmatch(text) is not None
     return _Shape(
-        kind, currency, is_iso_date, may_be_other_date, is_incomplete_time, has_unknown_currency
+        kind,
+        currency,
+        is_iso_date,
+        may_be_other_date,
+        is_incomplete_time,
+        may_be_date_beside_word,
+        has_unknown_currency,
     )
 
 
@@ -160,6 +174,8 @@ class ColumnSurvey:
         self._time_count = 0
         self._unclear_zone: str | None = None
         self._without_year: str | None = None
+        self._date_beside_word: str | None = None
+        self._date_beside_word_count = 0
         self._json = _CellTally()
         self._null = _CellTally()
         self._text = _CellTally()
@@ -183,6 +199,7 @@ class ColumnSurvey:
             self.amounts.examples.setdefault(CellKind.TEXT, "")
         date_shapes = set()
         time_shapes = set()
+        worded_shapes = set()
         for shape in filter(values.__contains__, counts):
             found = _classify(shape)
             self._variety += counts[shape] - 1
@@ -204,6 +221,10 @@ class ColumnSurvey:
             if found.is_iso_date or found.may_be_other_date or found.is_incomplete_time:
                 self._time_count += counts[shape]
                 time_shapes.add(shape)
+            if found.may_be_date_beside_word:
+                worded_shapes.add(shape)
+        if worded_shapes:
+            self._add_dates_beside_words(lines, cells, shapes, worded_shapes)
         if time_shapes:
             self._check_times(lines, cells, shapes, time_shapes)
         if date_shapes:
@@ -257,6 +278,16 @@ class ColumnSurvey:
                 if self.unknown_month is None:
                     self.unknown_month = _locate(dates[days.index(cell)], lines, cells)
 
+    def _add_dates_beside_words(
+        self, lines: Sequence[int], cells: Sequence[str], shapes: list[bytes], worded: set[bytes]
+    ) -> None:
+        """One cell stands for all with its shape."""
+        counts = Counter(shapes)
+        for shape, cell in dict(zip(shapes, cells, strict=True)).items():
+            if shape in worded and _is_date_beside_word(cell, is_named_time=self._is_named_time):
+                self._date_beside_word_count += counts[shape]
+                self._date_beside_word = self._date_beside_word or _locate(cell, lines, cells)
+
     def _add_day_numbers(
         self, lines: Sequence[int], cells: Sequence[str], numbers: Iterable[str]
     ) -> None:
@@ -279,6 +310,12 @@ class ColumnSurvey:
     def without_year(self) -> str | None:
         """A cell such as `Mar 24 14:42:00` and its line, in a column of times."""
         return self._without_year if 2 * self._time_count >= self._variety else None
+
+    @property
+    def date_beside_word(self) -> str | None:
+        """A cell such as `wt., 27.01.2026` and its line, in a column of times."""
+        time_count = max(self._time_count, self._date_beside_word_count)
+        return self._date_beside_word if 2 * time_count >= self._variety else None
 
     @property
     def is_empty(self) -> bool:
@@ -333,6 +370,21 @@ class ColumnSurvey:
 
 def _locate(cell: str, lines: Sequence[int], cells: Sequence[str]) -> str:
     return f"{cell!r} on line {lines[cells.index(cell)]}"
+
+
+def _is_date_beside_word(cell: str, *, is_named_time: bool) -> bool:
+    """Return whether `cell` seems to be a date with a weekday that cannot be read.
+
+    Without a name like `Date`, only an unknown month after a word in lower case counts, because
+    `Due 27 January 2026` and `Sprint 12 Review 2026` are labels.
+    """
+    match = _DATE_BESIDE_WORD.fullmatch(cell)
+    if match is None or stored_instant(cell.strip()) is not None:
+        return False
+    if (parts := split_date(match["date"])) and is_recent_date(parts[0]):
+        return is_named_time
+    may_be_weekday = is_named_time or (match["before"] or "").islower()
+    return may_be_weekday and _DAY_WORD_AND_YEAR.fullmatch(match["date"]) is not None
 
 
 def is_recent_date(date: WrittenDate) -> bool:

@@ -228,6 +228,14 @@ def _refuse_incomplete_times(name: str, column: ColumnSurvey) -> None:
             f"it has {column.unclear_zone}, whose zone no range can read; if this is the time of "
             f"the events, add --time {shlex.quote(name)} and the zone's full name in --time-zone"
         )
+    if column.date_beside_word:
+        raise _unreadable_date_error(column.date_beside_word)
+
+
+def _unreadable_date_error(cell: str) -> ValueError:
+    return ValueError(
+        f"it has {cell}, which cannot be read as a date; write it in the form 2026-03-24"
+    )
 
 
 def _refuse_possible_codes(name: str, column: ColumnSurvey, options: ImportOptions) -> None:
@@ -244,10 +252,7 @@ def _refuse_possible_codes(name: str, column: ColumnSurvey, options: ImportOptio
 def _check_dates(column: ColumnSurvey, reader: DateReader) -> None:
     """Raise `ValueError` if a date is ambiguous, or if a range would find only some of them."""
     if column.unknown_month:
-        raise ValueError(
-            f"it has {column.unknown_month}, which cannot be read as a date; write it in the form "
-            "2026-03-24"
-        )
+        raise _unreadable_date_error(column.unknown_month)
     for date in filter(is_recent_date, column.dates):
         reader.to_iso(date)
 

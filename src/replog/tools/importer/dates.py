@@ -13,20 +13,20 @@ from typing import Final, NamedTuple
 from replog.query.instants import named_zone, parse_stored_time, stored_instant
 from replog.query.zones import AMBIGUOUS_ABBREVIATIONS, zone_of_time
 from replog.tools.importer.months import MONTH_NAME, is_english_month, read_month
+from replog.tools.importer.weekdays import weekday_after_date, weekday_before_date, weekday_pattern
 
-WEEKDAY: Final = r"(?i:(?:mon|tues?|wed(?:nes|s)?|thu(?:rs?)?|fri|sat(?:ur)?|sun)(?:day)?|montag)"
-"""Whole names only, because `Monthly 2026-01-27` is a label."""
-WEEKDAY_AFTER_DATE: Final = rf"(?:,?\s+\(?{WEEKDAY}\.?\)?)"
+_WEEKDAY: Final = weekday_pattern(re.escape)
+_WEEKDAY_AFTER_DATE: Final = weekday_after_date(_WEEKDAY)
+_LEADING_WEEKDAY: Final = re.compile(f"^{weekday_before_date(_WEEKDAY)}")
 _ZONE_AFTER_HOUR: Final = r"(?:[A-Z]{1,3}T|UTC|[-+]\d\d:?\d\d|[A-Z]\w+/[-\w/]+)"
 AFTER_HOUR: Final = rf"(?:\s?[AaPp]\.?[Mm]\.?(?:[ ]{_ZONE_AFTER_HOUR})?)"
 """What makes a number an hour without minutes, as in `2 PM` or `2pm EST`."""
-_WEEKDAY: Final = re.compile(rf"^{WEEKDAY},? ")
 _HOUR_WITHOUT_MINUTES: Final = re.compile(rf"^[0-9][0-9]?(?={AFTER_HOUR})")
 _YEAR_AFTER_CLOCK: Final = re.compile(r"^([A-Za-z]{3} \d\d?)( \d\d:.*?)( \d{4})\b")
 """`date` and git write `Mar 24 14:42:35 2024`."""
 _BEFORE_CLOCK: Final = r"(?:[T:]|,?[ ](?:at[ ]|[-@][ ])?)"
 _CLOCK_AFTER_DATE: Final = (
-    rf"{WEEKDAY_AFTER_DATE}?(?:{_BEFORE_CLOCK}([0-9][0-9]?(?:[:.].*|{AFTER_HOUR})))?"
+    rf"{_WEEKDAY_AFTER_DATE}?(?:{_BEFORE_CLOCK}([0-9][0-9]?(?:[:.].*|{AFTER_HOUR})))?"
 )
 _DATE_AND_CLOCK: Final = re.compile(
     rf"""
@@ -51,9 +51,9 @@ _CLOCK: Final = re.compile(
 _WITHOUT_YEAR: Final = re.compile(r"[A-Za-z]{3,9} +\d\d? \d\d:[\d:.]+")
 _AMERICAN_ZONES: Final = {"Eastern", "Central", "Mountain", "Pacific"}
 _DATE_AND_ZONE: Final = re.compile(
-    r"""
-    (?P<date> .{5,40} \d)
-    (?: Z | (?:[ ]?\+|[ ]-) \d\d:?\d\d | [ ] [(\[]? (?P<name> [A-Z][-\w/ ]{1,40}) [)\]]? )
+    rf"""
+    (?P<date> .{{5,40}} \d) {_WEEKDAY_AFTER_DATE}?
+    (?: Z | (?:[ ]?\+|[ ]-) \d\d:?\d\d | [ ] [(\[]? (?P<name> [A-Z][-\w/ ]{{1,40}}) [)\]]? )
     """,
     re.ASCII | re.VERBOSE,
 )
@@ -63,7 +63,7 @@ ISO_DATE: Final = re.compile(r"\s*\d{4}-\d\d-\d\d")
 _IRREGULAR_ISO_DATE: Final = re.compile(
     rf"""
     \s+ \d{{4}}-\d\d-\d\d
-    | \d{{4}}-\d\d-\d\d (?: \s+\Z | {WEEKDAY_AFTER_DATE} | {_BEFORE_CLOCK} \d\d? {AFTER_HOUR} )
+    | \d{{4}}-\d\d-\d\d (?: \s+\Z | {_WEEKDAY_AFTER_DATE} | {_BEFORE_CLOCK} \d\d? {AFTER_HOUR} )
     """,
     re.VERBOSE,
 )
@@ -127,8 +127,17 @@ class WrittenDate(NamedTuple):
 def split_date(text: str) -> tuple[WrittenDate, str] | None:
     """Return what may be a date, and the clock after it or "". No other text may surround them."""
     text = " ".join(text.split())
+    if text[:1].isdigit() or (weekday := _LEADING_WEEKDAY.match(text)) is None:
+        return _split_without_weekday(text)
+    is_also_month = read_month(weekday[0].rstrip(". ")) is not None  # `mar` is Tuesday or March.
+    if is_also_month and (parts := _split_without_weekday(text)):
+        return parts
+    return _split_without_weekday(text[weekday.end() :])
+
+
+def _split_without_weekday(text: str) -> tuple[WrittenDate, str] | None:
     if not text[:1].isdigit():
-        text = _YEAR_AFTER_CLOCK.sub(r"\1\3\2", _WEEKDAY.sub("", text))
+        text = _YEAR_AFTER_CLOCK.sub(r"\1\3\2", text)
     elif not text.isascii():
         text = _EAST_ASIAN_DATE.sub(r"\1/\2/\3 ", text).rstrip()
     match = _DATE_AND_CLOCK.fullmatch(text) or _JOINED_DATE_AND_CLOCK.fullmatch(text)
@@ -202,7 +211,7 @@ def is_regular_iso_date(text: str) -> bool:
 
 def lacks_year(text: str) -> bool:
     """Return whether `text` is a time as syslog writes it."""
-    return _WITHOUT_YEAR.fullmatch(_WEEKDAY.sub("", text)) is not None
+    return any(map(_WITHOUT_YEAR.fullmatch, (text, _LEADING_WEEKDAY.sub("", text))))
 
 
 def date_before_zone(text: str) -> str | None:

@@ -14,8 +14,6 @@ from replog.tools.importer.column_survey import TEXT_NAME
 from replog.tools.importer.columns import ORIGINAL
 from replog.tools.importer.dates import (
     AFTER_HOUR,
-    WEEKDAY,
-    WEEKDAY_AFTER_DATE,
     has_unclear_zone,
     is_irregular_iso_date,
     lacks_year,
@@ -28,6 +26,14 @@ from replog.tools.importer.source import InputError, Source
 from replog.tools.importer.split_times import SPLIT_CHECK_RECORDS, find_split_times
 from replog.tools.importer.times import ROUNDING_WARNING, YEAR_ADVICE, is_rounded, parse_range_time
 from replog.tools.importer.timestamps import TIMESTAMP
+from replog.tools.importer.weekdays import weekday_after_date, weekday_before_date, weekday_pattern
+
+
+def _pattern_in_json(name: str) -> str:
+    """Return the pattern of `name` in a JSON string, which may have escapes."""
+    spellings = {json.dumps(name, ensure_ascii=is_escaped) for is_escaped in (False, True)}
+    return "|".join(re.escape(spelling.strip('"')) for spelling in sorted(spellings))
+
 
 _TIME_FIELDS_MAX: Final = 10
 _CHECKED_ROWS: Final = 1000
@@ -35,21 +41,21 @@ _CHECKED_ROWS: Final = 1000
 _ISO_TIME: Final = re.compile(rb'"\d{4}-\d\d-\d\d')
 _UNIX_TIME: Final = re.compile(rb'"?1\d{9}(?:\d{3}){0,3}(?:\.\d+)?"?')
 _UNIX_TIME_NAME: Final = re.compile(r"time|date|created|^ts$|at$", re.IGNORECASE)
-_MONTHS_IN_JSON: Final = dict.fromkeys(
-    re.escape(json.dumps(name, ensure_ascii=is_escaped).strip('"'))
-    for name in MONTHS
-    for is_escaped in (False, True)
-)
+_WEEKDAY_IN_JSON: Final = weekday_pattern(_pattern_in_json)
 _DOUBTFUL_TIME: Final = re.compile(
     rb"""
-    ":("[ ]*+(?=[\d\\/ADFJMNOSTW])
-      (?:%(weekday)b,?[ ])?
+    ":("[ ]*+
+      # Only a word before two numbers is compared with every weekday.
+      (?: (?=[^\d" ] [^" ]{1,24}+ [ ] [^\d"]{0,14}+ \d++ [^\d"]{1,30}+ \d) %(weekday)b
+        | (?=[\d\\/ADFJMNOS])
+      )
       (?: %(day)b %(separator)b %(day)b %(separator)b (?:%(year)b | \d\d(?=,?[ ]\d\d?:))
         | %(day)b \\?/ %(day)b \\?/ \d\d
         | %(year)b (?!-\d\d-\d\d) %(separator)b %(day)b %(separator)b %(day)b
         | %(day)b (?:%(separator)b|[ ]) (?:de[ ])? %(month)b (?:%(separator)b|,?[ ]) (?:de[ ])?
           (?:%(year)b | \d\d)
         | %(day)b %(month)b %(year)b
+        | %(year)b %(unit)b [ ]? %(day)b %(unit)b [ ]? %(day)b %(unit)b %(bare_weekday)b?
         | %(month)b [ ]+ %(day)b (?:,?[ ]%(year)b | (?=[ ]\d\d:))
         | \\?/Date\([-+\d]+\)\\?/
         | 1[.,]\d{1,7} [eE]\+ (?:09|12|15|18)  # a rounded Unix time
@@ -64,7 +70,7 @@ _DOUBTFUL_TIME: Final = re.compile(
     % {
         b"day": rb"(?:[12]\d|3[01]|0?[1-9])(?:st|nd|rd|th)?",
         # The lookahead spares a number the comparison with every name.
-        b"month": rb"(?=[A-Za-z])(?i:%b)\.?" % "|".join(_MONTHS_IN_JSON).encode(),
+        b"month": rb"(?=[A-Za-z])(?i:%b)\.?" % "|".join(map(_pattern_in_json, MONTHS)).encode(),
         b"year": rb"(?:19|20)\d\d",
         b"zone": rb"""(?: (?!(?i:utc|gmt)\b) (?:[A-Za-z]{1,4}[Tt] | MES?Z | MSK | WIB | WITA)
               (?:[ ]\([^"()]{1,40}\))?
@@ -72,8 +78,10 @@ _DOUBTFUL_TIME: Final = re.compile(
             | [A-Z][A-Za-z]+ \\?/ [-+\w/\\]+ | [A-Z][A-Za-z. ]{1,30} [ ]Time)""",
         b"after_date": rb"""(?: Z | (?:[ ]?\+|[ ]-) \d\d:?\d\d
             | [ ] [(\[]? [A-Z] (?:[-\w ]|\\?/){1,40} [)\]]?)""",
-        b"weekday": WEEKDAY.encode(),
-        b"weekday_after": WEEKDAY_AFTER_DATE.encode(),
+        b"unit": b"(?:%b)" % "|".join(map(_pattern_in_json, "年月日년월일")).encode(),
+        b"bare_weekday": _WEEKDAY_IN_JSON.encode(),
+        b"weekday": weekday_before_date(_WEEKDAY_IN_JSON).encode(),
+        b"weekday_after": weekday_after_date(_WEEKDAY_IN_JSON).encode(),
         b"hour": rb"(?:[-,:@ Tat]{1,5} (?:1[0-2]|0?[1-9]) %b)" % AFTER_HOUR.encode(),
         b"separator": rb"(?:-|\.[ ]?|\\?/)",
     },
