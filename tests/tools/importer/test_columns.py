@@ -311,6 +311,9 @@ LONG_DATES = [
     "dinsdag 27 januari 2026",
     "tirsdag den 27. januar 2026",
     "den 27 januari 2026",
+    "tirsdag d. 27. januar 2026",
+    "Martes, 27 De Enero De 2026",
+    "2026年1月27日\uff08火\uff09",
     "Tue. Jan 27, 2026",
     "2026-01-27 (火)",
     "2026/01/27(火)",
@@ -324,6 +327,49 @@ LONG_DATES = [
 def test_date_with_a_weekday_in_another_language_is_respelled(column, cell):
     assert column([cell]) == ["2026-01-27"]
     assert column([f"{cell} 14:00"]) == ["2026-01-27T14:00"]
+
+
+@pytest.mark.parametrize(
+    "weekdays",
+    [
+        "Mo Tu We Th Fr Sa Su",
+        "Mo Di Mi Do Fr Sa So",
+        "ma ti on to fr lø sø",
+        "må ti on to fr lö sö",
+        "ma di wo do vr za zo",
+        "lu ma me gi ve sa do",
+        "lun. mar. mer. jeu. ven. sam. dim.",
+        "lunes martes miercoles jueves viernes sabado domingo",
+        "segunda terça quarta quinta sexta sábado domingo",
+    ],
+)
+def test_whole_week_is_respelled(column, weekdays):
+    days = range(19, 26)
+    cells = [f"{name} {day}.01.2026" for name, day in zip(weekdays.split(), days, strict=True)]
+    assert column(cells) == [f"2026-01-{day}" for day in days]
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "Dienstag, 27. Januar 2026 um 14:00",
+        "mardi 27 janvier 2026 à 14:00",
+        "tirsdag den 27. januar 2026 kl. 14.00",
+    ],
+)
+def test_word_between_a_long_date_and_its_clock_is_skipped(column, cell):
+    assert column([cell]) == ["2026-01-27T14:00"]
+
+
+def test_column_is_not_respelled_in_part_because_some_words_are_weekdays(column):
+    cells = ["Sam 27.01.2026", "Sam 28.01.2026", "Ann 28.01.2026", "Bob 29.01.2026"]
+    with pytest.raises(InputError, match=r"'Ann 28\.01\.2026'.*--text signed"):
+        column(cells, "signed")
+
+
+@pytest.mark.parametrize("remark", ["Pending 02/10/2026", "02/10/2026 (estimated)"])
+def test_rare_remark_beside_a_date_stays_as_written(column, remark):
+    assert column(["01/27/2026"] * 20 + [remark], "Date") == ["2026-01-27"] * 20 + [remark]
 
 
 @pytest.mark.parametrize(
@@ -346,7 +392,7 @@ def test_march_is_not_taken_for_a_tuesday(column, cell, iso):
         ("Data", "wtorek, 27 stycznia 2026"),
         ("Päivä", "tiistai 27. tammikuuta 2026"),
         ("Date", "27 Ocak 2026 Salı"),
-        ("Date", "wt., 27.01.2026"),
+        ("Data", "wt., 27.01.2026"),
         ("Date", "2026-01-27 wtorek"),
         ("Datum", "ca. 27.01.2026"),
     ],
@@ -363,6 +409,7 @@ def test_date_beside_an_unknown_word_is_refused_unless_it_is_to_stay_text(column
         ("order", ["SO 2026-01-27", "DO 27.01.2026"]),
         ("status", ["Due 27 January 2026", "paid 27.01.2026"]),
         ("event", ["Sprint 12 Review 2026"]),
+        ("product", ["iphone 15 pro 2023", "top 10 deals 2026"]),
         ("note", ["wtorek, 27 stycznia 2026"]),
         ("signed", ["Sam 27.01.2026", "Ann 28.01.2026", "Bob 29.01.2026"]),
         ("Date", ["2026-01-27 UTC", "2026-01-27 14:00 CET", "2026-01-27 Europe/Berlin"]),

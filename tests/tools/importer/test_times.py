@@ -727,6 +727,7 @@ def test_replacing_a_timestamp_keeps_every_other_byte(read):
         "2026-01-27 (火)",
         "2026年1月27日",
         "2026年1月27日星期二",
+        "Martes, 27 De Enero De 2026",
         "2026년 1월 27일 화요일",
     ],
 )

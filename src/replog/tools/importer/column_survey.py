@@ -50,7 +50,7 @@ _MAY_BE_VALUE: Final = re.compile(
 )
 """Rules out the texts that have too many shapes to classify one by one."""
 _MAY_BE_ZERO: Final = re.compile(rb"[^09]{1,24}")
-_MAY_BE_NULL: Final = re.compile(rb"\s*[-<>()\[\]\\/#A-Za-z]{0,9}\s*")
+_MAY_BE_NULL: Final = re.compile(rb"\s*+[-<>()\[\]\\/#A-Za-z]{0,9}\s*")
 _MAY_BE_JSON: Final = re.compile(rb"\s*[{\[]")
 _CLOCK: Final = re.compile(r" [0-9][0-9]?:[0-9:.]+")
 _CODE_NAME: Final = re.compile(
@@ -75,6 +75,10 @@ _POSSIBLE_TIME_NAME: Final = re.compile(
     re.IGNORECASE,
 )
 """Such a column's `10-SET-01` is no article number."""
+_DAY_NAME: Final = re.compile(r"(?:dat[ao]|d[ií]a|da[gy]|jour|päivä|дата)\b", re.IGNORECASE)
+"""Such a column's `wt., 27.01.2026` is no label."""
+_UNKNOWN_WEEKDAY_SHARE_MIN: Final = 0.1
+"""A weekday recurs in a seventh of the cells. Rarer words are remarks, such as `(estimated)`."""
 _MONTHS_OF_CODES_MAX: Final = 5
 """Codes do not spell more months than this by chance."""
 _DAY_NUMBER_SHAPE: Final = re.compile(rb"9{5}(?:[.,]9+)?")
@@ -83,7 +87,7 @@ _DAY_WORD_AND_YEAR: Final = re.compile(
     r"\s*(?:[0-2]?\d|3[01])[-/. ]+[^\W\d]{3,}[-/., ]+(?:19|20)\d\d(?:,? \d\d?:.*| \w\.)?\s*"
 )
 _DATE_BESIDE_WORD: Final = re.compile(
-    r"\s*(?:(?P<before>[^\W\d]+)[.,]{0,2} )?(?P<date>\d.{4,40}\d)(?:,? \(?[^\W\d]+[.)]?)?\s*"
+    r"\s*(?:(?P<before>[^\W\d]+)[.,]{0,2} )?(?P<date>\d.{4,40}\d)(?P<after>,? \(?[^\W\d]+[.)]?)?\s*"
 )
 """The word may be a weekday in another language, as in `wtorek, 27 stycznia 2026`."""
 _NUMBER_AND_CURRENCY: Final = re.compile(r"\s*[-+]?(?:\d[\d.,]* ?[A-Z]{3}|[A-Z]{3} -?\d[\d.,]*)\s*")
@@ -122,7 +126,7 @@ def _classify(shape: bytes) -> _Shape:
     may_be_other_date = not is_iso_date and bool(split_date(text) or _WITH_MONTH_NAME.match(text))
     is_incomplete_time = lacks_year(text) or date_before_zone(text) is not None
     is_known_time = is_incomplete_time or split_date(text) is not None
-    may_be_date_beside_word = not is_known_time and _DATE_BESIDE_WORD.fullmatch(text) is not None
+    may_be_date_beside_word = not is_known_time and _find_date_beside_word(text) is not None
     kind, currency = classify_amount(text)
     is_unread = kind is CellKind.TEXT_WITH_DIGITS
     has_unknown_currency = is_unread and _NUMBER_AND_CURRENCY.fullmatch(text) is not None
@@ -199,7 +203,7 @@ class ColumnSurvey:
             self.amounts.examples.setdefault(CellKind.TEXT, "")
         date_shapes = set()
         time_shapes = set()
-        worded_shapes = set()
+        worded_counts = {}
         for shape in filter(values.__contains__, counts):
             found = _classify(shape)
             self._variety += counts[shape] - 1
@@ -222,9 +226,9 @@ class ColumnSurvey:
                 self._time_count += counts[shape]
                 time_shapes.add(shape)
             if found.may_be_date_beside_word:
-                worded_shapes.add(shape)
-        if worded_shapes:
-            self._add_dates_beside_words(lines, cells, shapes, worded_shapes)
+                worded_counts[shape] = counts[shape]
+        if worded_counts:
+            self._add_dates_beside_words(lines, cells, shapes, worded_counts)
         if time_shapes:
             self._check_times(lines, cells, shapes, time_shapes)
         if date_shapes:
@@ -279,13 +283,17 @@ class ColumnSurvey:
                     self.unknown_month = _locate(dates[days.index(cell)], lines, cells)
 
     def _add_dates_beside_words(
-        self, lines: Sequence[int], cells: Sequence[str], shapes: list[bytes], worded: set[bytes]
+        self,
+        lines: Sequence[int],
+        cells: Sequence[str],
+        shapes: list[bytes],
+        counts: dict[bytes, int],
     ) -> None:
         """One cell stands for all with its shape."""
-        counts = Counter(shapes)
-        for shape, cell in dict(zip(shapes, cells, strict=True)).items():
-            if shape in worded and _is_date_beside_word(cell, is_named_time=self._is_named_time):
-                self._date_beside_word_count += counts[shape]
+        cells_by_shape = dict(zip(shapes, cells, strict=True))
+        for shape, count in counts.items():
+            if _is_date_beside_word(cell := cells_by_shape[shape]):
+                self._date_beside_word_count += count
                 self._date_beside_word = self._date_beside_word or _locate(cell, lines, cells)
 
     def _add_day_numbers(
@@ -310,12 +318,6 @@ class ColumnSurvey:
     def without_year(self) -> str | None:
         """A cell such as `Mar 24 14:42:00` and its line, in a column of times."""
         return self._without_year if 2 * self._time_count >= self._variety else None
-
-    @property
-    def date_beside_word(self) -> str | None:
-        """A cell such as `wt., 27.01.2026` and its line, in a column of times."""
-        time_count = max(self._time_count, self._date_beside_word_count)
-        return self._date_beside_word if 2 * time_count >= self._variety else None
 
     @property
     def is_empty(self) -> bool:
@@ -346,6 +348,17 @@ class ColumnSurvey:
             count += self._unknown_month_count
         return count > 0 and 2 * (count + self._iso_date_count) >= self._variety
 
+    def find_unknown_weekday(self, name: str) -> str | None:
+        """Return a cell such as `wt., 27.01.2026` and its line, if the column has such dates."""
+        count = self._date_beside_word_count
+        if count < _UNKNOWN_WEEKDAY_SHARE_MIN * self._variety:
+            return None
+        is_named_date = self._is_named_time or _DAY_NAME.match(name) is not None
+        is_mostly_dates = 2 * (count + self._time_count) >= self._variety
+        if self.has_dates(name) or (is_named_date and is_mostly_dates):
+            return self._date_beside_word
+        return None
+
     def find_possible_code(self, name: str) -> WrittenDate | None:
         """Return a date such as `10-SET-01`, if nothing shows that the column holds no codes."""
         if self._has_clocks or self._iso_date_count or _POSSIBLE_TIME_NAME.search(name):
@@ -372,19 +385,20 @@ def _locate(cell: str, lines: Sequence[int], cells: Sequence[str]) -> str:
     return f"{cell!r} on line {lines[cells.index(cell)]}"
 
 
-def _is_date_beside_word(cell: str, *, is_named_time: bool) -> bool:
-    """Return whether `cell` seems to be a date with a weekday that cannot be read.
+def _find_date_beside_word(text: str) -> str | None:
+    """Return what may be a date, if a single word stands before or after it."""
+    match = _DATE_BESIDE_WORD.fullmatch(text)
+    return match["date"] if match and (match["before"] or match["after"]) else None
 
-    Without a name like `Date`, only an unknown month after a word in lower case counts, because
-    `Due 27 January 2026` and `Sprint 12 Review 2026` are labels.
-    """
-    match = _DATE_BESIDE_WORD.fullmatch(cell)
-    if match is None or stored_instant(cell.strip()) is not None:
+
+def _is_date_beside_word(cell: str) -> bool:
+    """Return whether a word keeps a range from reading the date in `cell`."""
+    date = _find_date_beside_word(cell)
+    if date is None or stored_instant(cell.strip()) is not None:
         return False
-    if (parts := split_date(match["date"])) and is_recent_date(parts[0]):
-        return is_named_time
-    may_be_weekday = is_named_time or (match["before"] or "").islower()
-    return may_be_weekday and _DAY_WORD_AND_YEAR.fullmatch(match["date"]) is not None
+    if (parts := split_date(date)) and is_recent_date(parts[0]):
+        return True
+    return _DAY_WORD_AND_YEAR.fullmatch(date) is not None
 
 
 def is_recent_date(date: WrittenDate) -> bool:

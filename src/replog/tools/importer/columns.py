@@ -228,8 +228,8 @@ def _refuse_incomplete_times(name: str, column: ColumnSurvey) -> None:
             f"it has {column.unclear_zone}, whose zone no range can read; if this is the time of "
             f"the events, add --time {shlex.quote(name)} and the zone's full name in --time-zone"
         )
-    if column.date_beside_word:
-        raise _unreadable_date_error(column.date_beside_word)
+    if cell := column.find_unknown_weekday(name):
+        raise _unreadable_date_error(cell)
 
 
 def _unreadable_date_error(cell: str) -> ValueError:

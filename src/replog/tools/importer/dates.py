@@ -24,14 +24,14 @@ AFTER_HOUR: Final = rf"(?:\s?[AaPp]\.?[Mm]\.?(?:[ ]{_ZONE_AFTER_HOUR})?)"
 _HOUR_WITHOUT_MINUTES: Final = re.compile(rf"^[0-9][0-9]?(?={AFTER_HOUR})")
 _YEAR_AFTER_CLOCK: Final = re.compile(r"^([A-Za-z]{3} \d\d?)( \d\d:.*?)( \d{4})\b")
 """`date` and git write `Mar 24 14:42:35 2024`."""
-_BEFORE_CLOCK: Final = r"(?:[T:]|,?[ ](?:at[ ]|[-@][ ])?)"
+_BEFORE_CLOCK: Final = r"(?:[T:]|,?[ ](?:(?:at|um|à|kl\.?|[-@])[ ])?)"
 _CLOCK_AFTER_DATE: Final = (
     rf"{_WEEKDAY_AFTER_DATE}?(?:{_BEFORE_CLOCK}([0-9][0-9]?(?:[:.].*|{AFTER_HOUR})))?"
 )
 _DATE_AND_CLOCK: Final = re.compile(
     rf"""
-    ([0-9]{{1,4}} | [^\W\d]{{3,12}}) (?:st|nd|rd|th|er)? ([-/. ]) [ ]? (?:de[ ])?
-    ([0-9][0-9]? | [^\W\d]{{3,12}}) (?:st|nd|rd|th|(?<=\D)\.)? [-/., ] [ ]? (?:de[ ])?
+    ([0-9]{{1,4}} | [^\W\d]{{3,12}}) (?:st|nd|rd|th|er)? ([-/. ]) [ ]? (?i:de[ ])?
+    ([0-9][0-9]? | [^\W\d]{{3,12}}) (?:st|nd|rd|th|(?<=\D)\.)? [-/., ] [ ]? (?i:de[ ])?
     ([0-9]{{1,4}}) {_CLOCK_AFTER_DATE}
     """,
     re.VERBOSE,
@@ -43,6 +43,7 @@ _JOINED_DATE_AND_CLOCK: Final = re.compile(
 _EAST_ASIAN_DATE: Final = re.compile(
     r"^([0-9]{4})[年년] ?([0-9][0-9]?)[月월] ?([0-9][0-9]?)[日일] ?"
 )
+_NARROW_BRACKETS: Final = str.maketrans("\uff08\uff09", "()")
 _CLOCK: Final = re.compile(
     r"([01]?\d|2[0-4])[:.]([0-5]\d)(?:[:.]([0-5]\d|60)(?:[.,:](\d+))?)?(?![\d:])"
     r"(?: ?([AaPp])\.? ?[Mm]\b\.?)?(.*)",
@@ -139,7 +140,7 @@ def _split_without_weekday(text: str) -> tuple[WrittenDate, str] | None:
     if not text[:1].isdigit():
         text = _YEAR_AFTER_CLOCK.sub(r"\1\3\2", text)
     elif not text.isascii():
-        text = _EAST_ASIAN_DATE.sub(r"\1/\2/\3 ", text).rstrip()
+        text = _EAST_ASIAN_DATE.sub(r"\1/\2/\3 ", text.translate(_NARROW_BRACKETS)).rstrip()
     match = _DATE_AND_CLOCK.fullmatch(text) or _JOINED_DATE_AND_CLOCK.fullmatch(text)
     if match is None:
         return None

@@ -52,7 +52,7 @@ _DOUBTFUL_TIME: Final = re.compile(
       (?: %(day)b %(separator)b %(day)b %(separator)b (?:%(year)b | \d\d(?=,?[ ]\d\d?:))
         | %(day)b \\?/ %(day)b \\?/ \d\d
         | %(year)b (?!-\d\d-\d\d) %(separator)b %(day)b %(separator)b %(day)b
-        | %(day)b (?:%(separator)b|[ ]) (?:de[ ])? %(month)b (?:%(separator)b|,?[ ]) (?:de[ ])?
+        | %(day)b (?:%(separator)b|[ ]) (?i:de[ ])? %(month)b (?:%(separator)b|,?[ ]) (?i:de[ ])?
           (?:%(year)b | \d\d)
         | %(day)b %(month)b %(year)b
         | %(year)b %(unit)b [ ]? %(day)b %(unit)b [ ]? %(day)b %(unit)b %(bare_weekday)b?
@@ -64,11 +64,12 @@ _DOUBTFUL_TIME: Final = re.compile(
         | (?<=[ ]) %(year)b -\d\d-\d\d
       )
       %(weekday_after)b?
-      (?:[-,:@ Tat]{1,5} \d\d?[:.]\d\d [^"]{0,50} | %(hour)b | (?P<after_date>%(after_date)b))? [ ]*
+      (?: %(before_clock)b \d\d?[:.]\d\d [^"]{0,50} | %(hour)b | (?P<after_date>%(after_date)b) )?
+      [ ]*
     ")
     """
     % {
-        b"day": rb"(?:[12]\d|3[01]|0?[1-9])(?:st|nd|rd|th)?",
+        b"day": rb"(?:[12]\d|3[01]|0?[1-9])(?:st|nd|rd|th|er)?",
         # The lookahead spares a number the comparison with every name.
         b"month": rb"(?=[A-Za-z])(?i:%b)\.?" % "|".join(map(_pattern_in_json, MONTHS)).encode(),
         b"year": rb"(?:19|20)\d\d",
@@ -82,6 +83,8 @@ _DOUBTFUL_TIME: Final = re.compile(
         b"bare_weekday": _WEEKDAY_IN_JSON.encode(),
         b"weekday": weekday_before_date(_WEEKDAY_IN_JSON).encode(),
         b"weekday_after": weekday_after_date(_WEEKDAY_IN_JSON).encode(),
+        b"before_clock": rb"(?:[-,:@ Tat]{1,5} | ,?[ ] (?:um|kl\.?|%b) [ ])"
+        % _pattern_in_json("à").encode(),
         b"hour": rb"(?:[-,:@ Tat]{1,5} (?:1[0-2]|0?[1-9]) %b)" % AFTER_HOUR.encode(),
         b"separator": rb"(?:-|\.[ ]?|\\?/)",
     },

@@ -7,22 +7,22 @@ from typing import Final
 
 _ENGLISH: Final = r"(?:mon|tues?|wed(?:nes|s)?|thu(?:rs?)?|fri|sat(?:ur)?|sun)(?:day)?"
 _NAMES: Final = (
-    "mandag maandag måndag montag lundi lunedì lunes segunda-feira",
-    "tirsdag dinsdag tisdag dienstag mardi martedì martes terça-feira",
-    "onsdag woensdag mittwoch mercredi mercoledì miércoles quarta-feira",
-    "torsdag donderdag donnerstag jeudi giovedì jueves quinta-feira",
-    "fredag vrijdag freitag vendredi venerdì viernes sexta-feira",
-    "lørdag zaterdag lördag samstag sonnabend samedi sabato sábado",
+    "mandag maandag måndag montag lundi lunedì lunedi lunes segunda-feira segunda",
+    "tirsdag dinsdag tisdag dienstag mardi martedì martedi martes terça-feira terça",
+    "onsdag woensdag mittwoch mercredi mercoledì mercoledi miércoles miercoles quarta-feira quarta",
+    "torsdag donderdag donnerstag jeudi giovedì giovedi jueves quinta-feira quinta",
+    "fredag vrijdag freitag vendredi venerdì venerdi viernes sexta-feira sexta",
+    "lørdag zaterdag lördag samstag sonnabend samedi sabato sábado sabado",
     "søndag zondag söndag sonntag dimanche domenica domingo",
 )
 _ABBREVIATIONS: Final = (
-    "ma mo lu man mån lun seg",
-    "di ti tir tirs tis mar ter",
-    "wo mi ons mer mié qua",
-    "do ju tor tors jeu gio jue qui",
-    "vr fr vi fre ven vie sex",
-    "za sa lø sá lør lör sam sab sáb",
-    "zo so sø søn sön dim dom",
+    "ma må mo lu man mån lun seg",
+    "di ti tu tir tirs tis mar ter",
+    "me mi on we wo ons mer mié mie qua",
+    "do gi je ju th to tor tors jeu gio jue qui",
+    "fr ve vi vr fre ven vie sex",
+    "lø lö sa sá za lør lör sam sab sáb",
+    "so sø sö su zo søn sön dim dom",
 )
 _EAST_ASIAN: Final = (
     "月 火 水 木 金 土 日 月曜日 火曜日 水曜日 木曜日 金曜日 土曜日 日曜日",
@@ -53,4 +53,4 @@ def weekday_after_date(weekday: str) -> str:
 
 def weekday_before_date(weekday: str) -> str:
     """Return the pattern of `Tue, `, `mar. ` or `tirsdag den `, given that of a weekday."""
-    return rf"(?:{weekday}\.?,?[ ](?:den[ ])?|den[ ])"
+    return rf"(?:{weekday}\.?,?[ ](?:den[ ]|d\.[ ])?|den[ ])"
