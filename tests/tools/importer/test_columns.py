@@ -361,6 +361,27 @@ def test_word_between_a_long_date_and_its_clock_is_skipped(column, cell):
     assert column([cell]) == ["2026-01-27T14:00"]
 
 
+@pytest.mark.parametrize(
+    "period",
+    [
+        "01.01.2026 - 15.01.2026",
+        "01.01.2026 15.01.2026",
+        "13.01.26 - 15.01.26",
+        "01.01.2026 to 15.01.2026",
+        "01.01.2026 do 15.01.26",
+        "01.01.2026 à 15.01.2026",
+    ],
+)
+def test_end_of_a_period_is_not_taken_for_a_clock(column, period):
+    assert column([period], "Zeitraum") == [period]
+    assert column(["27.01.2026"] * 20 + [period], "Date") == ["2026-01-27"] * 20 + [period]
+
+
+@pytest.mark.parametrize("cell", ["27.01.2026 15.01.20", "27.01.2026 - 15.01.20"])
+def test_clock_with_dots_is_not_taken_for_a_date(column, cell):
+    assert column([cell]) == ["2026-01-27T15:01:20"]
+
+
 def test_column_is_not_respelled_in_part_because_some_words_are_weekdays(column):
     cells = ["Sam 27.01.2026", "Sam 28.01.2026", "Ann 28.01.2026", "Bob 29.01.2026"]
     with pytest.raises(InputError, match=r"'Ann 28\.01\.2026'.*--text signed"):

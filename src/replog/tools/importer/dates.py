@@ -40,6 +40,15 @@ _JOINED_DATE_AND_CLOCK: Final = re.compile(
     rf"([0-9][0-9]?)()([A-Za-z]{{3}})((?:[0-9][0-9]){{1,2}}){_CLOCK_AFTER_DATE}"
 )
 """SAS and Stata write `24MAR2026`, without a separator."""
+_END_OF_PERIOD: Final = re.compile(
+    r"""
+    \D+ \d\d? \. \d\d? \. \d{4} \b
+    | [ ] (?:to|do|à) [ ] \d\d? \. \d\d? \.
+    | (?<=\.\d\d) [ ]-[ ] \d\d? \. \d\d? \. \d\d \Z
+    """,
+    re.VERBOSE,
+)
+"""Matches a second date after the first. With dots, it would pass for a clock such as `15.01`."""
 _EAST_ASIAN_DATE: Final = re.compile(
     r"^([0-9]{4})[年년] ?([0-9][0-9]?)[月월] ?([0-9][0-9]?)[日일] ?"
 )
@@ -142,7 +151,7 @@ def _split_without_weekday(text: str) -> tuple[WrittenDate, str] | None:
     elif not text.isascii():
         text = _EAST_ASIAN_DATE.sub(r"\1/\2/\3 ", text.translate(_NARROW_BRACKETS)).rstrip()
     match = _DATE_AND_CLOCK.fullmatch(text) or _JOINED_DATE_AND_CLOCK.fullmatch(text)
-    if match is None:
+    if match is None or _END_OF_PERIOD.match(text, match.end(4)):
         return None
     clock = _HOUR_WITHOUT_MINUTES.sub(r"\g<0>:00", match[5] or "")
     return WrittenDate(*match.group(1, 2, 3, 4)), clock
