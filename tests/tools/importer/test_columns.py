@@ -370,6 +370,9 @@ def test_word_between_a_long_date_and_its_clock_is_skipped(column, cell):
         "01.01.2026 to 15.01.2026",
         "01.01.2026 do 15.01.26",
         "01.01.2026 à 15.01.2026",
+        "13.01.2026 to 15.01",
+        "13.01.2026 do 14:00",
+        "13.01.2026 kl. 09:00-10:00",
     ],
 )
 def test_end_of_a_period_is_not_taken_for_a_clock(column, period):
@@ -377,9 +380,20 @@ def test_end_of_a_period_is_not_taken_for_a_clock(column, period):
     assert column(["27.01.2026"] * 20 + [period], "Date") == ["2026-01-27"] * 20 + [period]
 
 
-@pytest.mark.parametrize("cell", ["27.01.2026 15.01.20", "27.01.2026 - 15.01.20"])
-def test_clock_with_dots_is_not_taken_for_a_date(column, cell):
-    assert column([cell]) == ["2026-01-27T15:01:20"]
+@pytest.mark.parametrize("date", ["27.01.2026", "27.01.2026 -", "2026.01.27 -", "27.01.26 -"])
+def test_clock_with_dots_is_not_taken_for_a_date(column, date):
+    assert column([f"{date} 15.01.20"], "Date", time_format="%d.%m.%y") == ["2026-01-27T15:01:20"]
+
+
+@pytest.mark.parametrize("date", ["13.01.2026", "2026-01-13"])
+def test_span_of_hours_is_not_taken_for_an_offset(column, date):
+    cells = [f"{date} 14:00-15:00", f"{date} 09:00-10:00"]
+    with pytest.raises(InputError, match=r"14:00-15:00.*offset from UTC.*--text Termin"):
+        column(cells, "Termin")
+    with pytest.raises(InputError, match="offset from UTC"):
+        column(cells, "Termin", time="Termin")
+    assert column(cells, "Termin", text=("Termin",)) == cells
+    assert column([f"{date} 14:00-05:00"], "Termin")[0].endswith("14:00-05:00")
 
 
 def test_column_is_not_respelled_in_part_because_some_words_are_weekdays(column):

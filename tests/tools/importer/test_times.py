@@ -610,6 +610,8 @@ def test_json_with_a_weekday_or_an_hour_without_minutes_needs_the_time_or_text_o
         "2024-01-27 14:00 Sat",
         "Monthly 2024-01-27",
         "Wedding 2024-01-27",
+        "13.01.2024 - 15.01.2024",
+        "13.01.2024 to 15.01.2024",
     ],
 )
 def test_label_with_a_date_stays_as_written(read, warnings_of, write, value):

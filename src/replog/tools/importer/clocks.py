@@ -35,6 +35,8 @@ def split_clock(text: str) -> ClockSplit | None:
     day, clock, seconds, decimals, half, zone = match.groups("")
     if (minute := _MINUTES.get(clock)) is None:
         return None
+    if not seconds and zone.startswith("-"):  # It may be a span of hours, such as `14:00-15:00`.
+        return None
     if half and minute < _NOON + 60:
         minute = minute % _NOON + (_NOON if half == "P" else 0)
     return day, minute, seconds, decimals, zone

@@ -27,6 +27,7 @@ from replog.tools.importer.dates import (
     date_before_zone,
     has_unclear_zone,
     is_regular_iso_date,
+    is_span_of_hours,
     lacks_year,
     read_date,
     split_date,
@@ -82,6 +83,7 @@ _UNKNOWN_WEEKDAY_SHARE_MIN: Final = 0.1
 _MONTHS_OF_CODES_MAX: Final = 5
 """Codes do not spell more months than this by chance."""
 _DAY_NUMBER_SHAPE: Final = re.compile(rb"9{5}(?:[.,]9+)?")
+_SPAN_SHAPE: Final = re.compile(rb"[ T]99?[:.]99-99[:.]99\s*\Z")
 _WITH_MONTH_NAME: Final = re.compile(r"\s*\d\d?[-/. ]+[^\W\d]{3,}[-/., ]+\d\d")
 _DAY_WORD_AND_YEAR: Final = re.compile(
     r"\s*(?:[0-2]?\d|3[01])[-/. ]+[^\W\d]{3,}[-/., ]+(?:19|20)\d\d(?:,? \d\d?:.*| \w\.)?\s*"
@@ -178,6 +180,7 @@ class ColumnSurvey:
         self._time_count = 0
         self._unclear_zone: str | None = None
         self._without_year: str | None = None
+        self._span_of_hours: str | None = None
         self._date_beside_word: str | None = None
         self._date_beside_word_count = 0
         self._json = _CellTally()
@@ -231,6 +234,9 @@ class ColumnSurvey:
             self._add_dates_beside_words(lines, cells, shapes, worded_counts)
         if time_shapes:
             self._check_times(lines, cells, shapes, time_shapes)
+        if self._span_of_hours is None and any(map(_SPAN_SHAPE.search, time_shapes)):
+            span = next(filter(is_span_of_hours, cells), None)
+            self._span_of_hours = span and _locate(span, lines, cells)
         if date_shapes:
             date_cells = compress(cells, map(date_shapes.__contains__, shapes))
             self._add_dates(lines, cells, list(date_cells))
@@ -318,6 +324,11 @@ class ColumnSurvey:
     def without_year(self) -> str | None:
         """A cell such as `Mar 24 14:42:00` and its line, in a column of times."""
         return self._without_year if 2 * self._time_count >= self._variety else None
+
+    @property
+    def span_of_hours(self) -> str | None:
+        """A cell such as `2026-01-13 14:00-15:00` and its line, in a column of times."""
+        return self._span_of_hours if 2 * self._time_count >= self._variety else None
 
     @property
     def is_empty(self) -> bool:

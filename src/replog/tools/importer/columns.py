@@ -25,7 +25,7 @@ from replog.tools.importer.dates import (
 )
 from replog.tools.importer.options import ImportOptions
 from replog.tools.importer.records import TableCells
-from replog.tools.importer.times import YEAR_ADVICE
+from replog.tools.importer.times import SPAN_ADVICE, YEAR_ADVICE
 
 ORIGINAL: Final = "@original"
 
@@ -228,6 +228,8 @@ def _refuse_incomplete_times(name: str, column: ColumnSurvey) -> None:
             f"it has {column.unclear_zone}, whose zone no range can read; if this is the time of "
             f"the events, add --time {shlex.quote(name)} and the zone's full name in --time-zone"
         )
+    if column.span_of_hours:
+        raise ValueError(f"it has {column.span_of_hours}, and {SPAN_ADVICE}")
     if cell := column.find_unknown_weekday(name):
         raise _unreadable_date_error(cell)
 

@@ -64,7 +64,10 @@ _DOUBTFUL_TIME: Final = re.compile(
         | (?<=[ ]) %(year)b -\d\d-\d\d
       )
       %(weekday_after)b?
-      (?: %(before_clock)b \d\d?[:.]\d\d [^"]{0,50} | %(hour)b | (?P<after_date>%(after_date)b) )?
+      (?: %(before_clock)b (?!\d\d?\.\d\d?\.\d{4}) \d\d?[:.]\d\d [^"]{0,50}  # not a period's end
+        | %(hour)b
+        | (?P<after_date>%(after_date)b)
+      )?
       [ ]*
     ")
     """

@@ -25,6 +25,7 @@ from replog.query.zones import OFFSETS_S
 from replog.tools.importer.dates import (
     DateReader,
     date_before_zone,
+    is_span_of_hours,
     lacks_year,
     order_of_format,
     read_date,
@@ -98,6 +99,7 @@ ROUNDING_WARNING: Final = (
     "a spreadsheet may have rounded the times by an hour or more, so export them again with all "
     "their digits"
 )
+SPAN_ADVICE: Final = "its end would be read as an offset from UTC; give the end a field of its own"
 YEAR_ADVICE: Final = "add the year to the times in the file, as in 'Mar 24 2026 14:42:00'"
 
 
@@ -162,6 +164,8 @@ class TimeParser:
             zone_cell: the zone that the record names in another field.
         """
         text = " ".join(text.split())  # Browsers write a narrow no-break space before AM and PM.
+        if is_span_of_hours(text):
+            raise ValueError(SPAN_ADVICE)
         has_clock = True
         if self._format is not None and self._given_order is None:
             time = _parse_with_format(text, self._format)

@@ -47,8 +47,11 @@ def weekday_pattern(to_pattern: Callable[[str], str]) -> str:
 
 
 def weekday_after_date(weekday: str) -> str:
-    """Return the pattern of ` Tue`, `, Tuesday` or `(Tue)`, given that of a weekday."""
-    return rf"(?:(?:,?\s+\(?|\(){weekday}\.?\)?)"
+    """Return the pattern of ` Tue`, `, Tuesday` or `(Tue)`, given that of a weekday.
+
+    After a date, `to` and `do` mean "until".
+    """
+    return rf"(?:(?:,?\s+(?!to\b|do\b)\(?|\(){weekday}\.?\)?)"
 
 
 def weekday_before_date(weekday: str) -> str:
