@@ -366,7 +366,6 @@ def test_word_between_a_long_date_and_its_clock_is_skipped(column, cell):
     [
         "01.01.2026 - 15.01.2026",
         "01.01.2026 15.01.2026",
-        "13.01.26 - 15.01.26",
         "01.01.2026 to 15.01.2026",
         "01.01.2026 do 15.01.26",
         "01.01.2026 à 15.01.2026",
@@ -383,6 +382,14 @@ def test_end_of_a_period_is_not_taken_for_a_clock(column, period):
 @pytest.mark.parametrize("date", ["27.01.2026", "27.01.2026 -", "2026.01.27 -", "27.01.26 -"])
 def test_clock_with_dots_is_not_taken_for_a_date(column, date):
     assert column([f"{date} 15.01.20"], "Date", time_format="%d.%m.%y") == ["2026-01-27T15:01:20"]
+
+
+def test_period_with_short_years_needs_an_option_because_its_end_may_be_a_clock(column):
+    cells = ["13.01.26 - 15.01.26"]
+    with pytest.raises(InputError, match=r"--time-format.*--text Zeitraum"):
+        column(cells, "Zeitraum")
+    assert column(cells, "Zeitraum", text=("Zeitraum",)) == cells
+    assert column(cells, "Date", time_format="%d.%m.%y") == ["2026-01-13T15:01:26"]
 
 
 @pytest.mark.parametrize("date", ["13.01.2026", "2026-01-13"])

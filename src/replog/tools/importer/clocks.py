@@ -35,8 +35,8 @@ def split_clock(text: str) -> ClockSplit | None:
     day, clock, seconds, decimals, half, zone = match.groups("")
     if (minute := _MINUTES.get(clock)) is None:
         return None
-    if not seconds and zone.startswith("-"):  # It may be a span of hours, such as `14:00-15:00`.
-        return None
+    if zone.startswith("-") and not seconds and (zone[1:3] > "12" or not day[-2].isdigit()):
+        return None  # It may be a span of hours, as in `14:00-15:00` or `kl. 09:00-10:00`.
     if half and minute < _NOON + 60:
         minute = minute % _NOON + (_NOON if half == "P" else 0)
     return day, minute, seconds, decimals, zone

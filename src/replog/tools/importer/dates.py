@@ -41,7 +41,7 @@ _JOINED_DATE_AND_CLOCK: Final = re.compile(
 )
 """SAS and Stata write `24MAR2026`, without a separator."""
 _END_OF_PERIOD: Final = re.compile(r"\D+\d\d?\.\d\d?\.\d{4}\b| à \d\d?\.\d\d?\.")
-_END_OF_SHORT_PERIOD: Final = re.compile(r" - \d\d?\.(?:0?[1-9]|1[0-2])\.(\d\d)")
+"""Matches a second date after the first. With dots, it would pass for a clock such as `15.01`."""
 _SPAN_OF_HOURS: Final = re.compile(r"[ T]\d\d?[:.]\d\d-(?:1[3-9]|2[0-4])[:.]\d\d\s*\Z")
 _EAST_ASIAN_DATE: Final = re.compile(
     r"^([0-9]{4})[年년] ?([0-9][0-9]?)[月월] ?([0-9][0-9]?)[日일] ?"
@@ -145,20 +145,10 @@ def _split_without_weekday(text: str) -> tuple[WrittenDate, str] | None:
     elif not text.isascii():
         text = _EAST_ASIAN_DATE.sub(r"\1/\2/\3 ", text.translate(_NARROW_BRACKETS)).rstrip()
     match = _DATE_AND_CLOCK.fullmatch(text) or _JOINED_DATE_AND_CLOCK.fullmatch(text)
-    if match is None:
-        return None
-    date = WrittenDate(*match.group(1, 2, 3, 4))
-    if _starts_period(date, text[match.end(4) :]):
+    if match is None or _END_OF_PERIOD.match(text, match.end(4)):
         return None
     clock = _HOUR_WITHOUT_MINUTES.sub(r"\g<0>:00", match[5] or "")
-    return date, clock
-
-
-def _starts_period(date: WrittenDate, rest: str) -> bool:
-    """Return whether `rest` is a second date. With dots, it would pass for a clock like `15.01`."""
-    if date.has_short_year and (end := _END_OF_SHORT_PERIOD.fullmatch(rest)):
-        return int(end[1]) - int(date.third) in {0, 1}
-    return _END_OF_PERIOD.match(rest) is not None
+    return WrittenDate(*match.group(1, 2, 3, 4)), clock
 
 
 def is_span_of_hours(text: str) -> bool:
