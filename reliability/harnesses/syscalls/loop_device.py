@@ -59,6 +59,9 @@ CALLS = (
 EXIT_BUCKETS_S = (0.01, 0.03, 0.1, 0.3, 1.0)
 """The histogram buckets for the time that a node takes to exit."""
 
+_FAILING_BATCH = ("x" * 1_000_000,) * 5
+"""It is too large for one request to the device, so some request finds no space at all. On some
+kernels, a loop device reports a request that found space for its first page as a success."""
 _FAULT_MESSAGE = re.compile(r"Input/output error|Read-only file system|sync failed .*No space")
 
 
@@ -237,8 +240,8 @@ def fail_briefly(directory: Path, *patches: str) -> Counts:
         ProcessCluster(directory, secondaries=0) as cluster,
     ):
 
-        def append(message: str) -> bool:
-            body = json.dumps({"message": message})
+        def append(*messages: str) -> bool:
+            body = json.dumps([{"message": message} for message in messages])
             return cluster.request(MASTER, "POST", "/logs", body).is_success
 
         node, later = cluster.master, [f"later {number}" for number in range(10)]
@@ -248,7 +251,7 @@ def fail_briefly(directory: Path, *patches: str) -> Counts:
         assert append("before")
         run("sync", "--file-system", node.data)
         disk.exhaust_space(leave=0)
-        assert not append("x" * 100_000), "the disk did not fail"
+        assert not append(*_FAILING_BATCH), "the disk did not fail"
         counts = _check_exit(node.wait_for_exit(), node.output().splitlines())
         disk.release_space()
         cluster.start_all()
