@@ -745,3 +745,32 @@ def test_json_with_a_date_in_another_language_needs_an_option(read, value, is_es
 def test_unclear_zone_after_a_date_and_its_weekday_is_refused(read, write):
     with pytest.raises(InputError, match="zone no range can read"):
         read(write("2026-01-27 Tue CST"))
+
+
+@pytest.mark.parametrize("write", [records, table])
+@pytest.mark.parametrize("span", ["09:00-10:00", "14:00-15:00", "14:00-15", "14:00 -15:00"])
+def test_span_of_hours_is_refused_unless_it_is_to_stay_text(read, write, span):
+    content = write("2026-01-12 08:00", f"2026-01-13 {span}")
+    with pytest.raises(InputError, match=r"a clock or an offset.*--text event\.at"):
+        read(content)
+    with pytest.raises(InputError, match="a clock or an offset"):
+        read(content, time="event.at", **PACIFIC)
+    assert span in read(content, text=("event.at",))[1]
+
+
+@pytest.mark.parametrize("write", [records, table])
+@pytest.mark.parametrize(
+    ("value", "options"),
+    [
+        ("2026-01-13 14:00-05:00", {}),
+        ("2026-01-13T09:00-10:00", {}),
+        ("2026-01-13 09:00:00-10:00", {}),
+        ("2026-01-13 09:00 -10:00", {}),
+        ("2026-01-13 09:00-10", {}),
+        ("2026-01-13 09:00-10:00", {"time_format": "%Y-%m-%d %H:%M%z"}),
+    ],
+)
+def test_offset_is_not_taken_for_a_span_of_hours(read, write, value, options):
+    [message] = read(write(value), time="event.at", **options)
+    expected = datetime.fromisoformat(value.replace(" -", "-"))
+    assert datetime.fromisoformat(json.loads(message)["@timestamp"]) == expected

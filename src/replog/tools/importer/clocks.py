@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from replog.tools.importer.dates import is_span_of_hours
+
 MINUTES_IN_DAY: Final = 24 * 60
 CLOCKS: Final = tuple(f"{hour:02}:{minute:02}" for hour in range(24) for minute in range(60))
 """The text of each minute of a day."""
@@ -35,7 +37,7 @@ def split_clock(text: str) -> ClockSplit | None:
     day, clock, seconds, decimals, half, zone = match.groups("")
     if (minute := _MINUTES.get(clock)) is None:
         return None
-    if zone.startswith("-") and not seconds and (zone[1:3] > "12" or not day[-2].isdigit()):
+    if "-" in zone and not seconds and (is_span_of_hours(text) or not day[-2].isdigit()):
         return None  # It may be a span of hours, as in `14:00-15:00` or `kl. 09:00-10:00`.
     if half and minute < _NOON + 60:
         minute = minute % _NOON + (_NOON if half == "P" else 0)

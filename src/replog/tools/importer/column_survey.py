@@ -23,6 +23,7 @@ from replog.tools.importer.amounts import (
     classify_amount,
 )
 from replog.tools.importer.dates import (
+    SPAN_OF_HOURS,
     WrittenDate,
     date_before_zone,
     has_unclear_zone,
@@ -83,7 +84,6 @@ _UNKNOWN_WEEKDAY_SHARE_MIN: Final = 0.1
 _MONTHS_OF_CODES_MAX: Final = 5
 """Codes do not spell more months than this by chance."""
 _DAY_NUMBER_SHAPE: Final = re.compile(rb"9{5}(?:[.,]9+)?")
-_SPAN_SHAPE: Final = re.compile(rb"[ T]99?[:.]99-99[:.]99\s*\Z")
 _WITH_MONTH_NAME: Final = re.compile(r"\s*\d\d?[-/. ]+[^\W\d]{3,}[-/., ]+\d\d")
 _DAY_WORD_AND_YEAR: Final = re.compile(
     r"\s*(?:[0-2]?\d|3[01])[-/. ]+[^\W\d]{3,}[-/., ]+(?:19|20)\d\d(?:,? \d\d?:.*| \w\.)?\s*"
@@ -234,7 +234,8 @@ class ColumnSurvey:
             self._add_dates_beside_words(lines, cells, shapes, worded_counts)
         if time_shapes:
             self._check_times(lines, cells, shapes, time_shapes)
-        if self._span_of_hours is None and any(map(_SPAN_SHAPE.search, time_shapes)):
+        may_have_spans = any(SPAN_OF_HOURS.search(shape.decode()) for shape in time_shapes)
+        if may_have_spans and self._span_of_hours is None:
             span = next(filter(is_span_of_hours, cells), None)
             self._span_of_hours = span and _locate(span, lines, cells)
         if date_shapes:

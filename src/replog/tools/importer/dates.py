@@ -42,7 +42,15 @@ _JOINED_DATE_AND_CLOCK: Final = re.compile(
 """SAS and Stata write `24MAR2026`, without a separator."""
 _END_OF_PERIOD: Final = re.compile(r"\D+\d\d?\.\d\d?\.\d{4}\b| à \d\d?\.\d\d?\.")
 """Matches a second date after the first. With dots, it would pass for a clock such as `15.01`."""
-_SPAN_OF_HOURS: Final = re.compile(r"[ T]\d\d?[:.]\d\d-(?:1[3-9]|2[0-4])[:.]\d\d\s*\Z")
+SPAN_OF_HOURS: Final = re.compile(
+    r"""
+    (?P<before>[ T]) (?P<hour>\d\d?) [:.] (?P<minute>\d\d) (?P<gap>[ ]?)
+    - (?P<end_hour>\d\d?) (?: [:.] (?P<end_minute>\d\d) )? \s* \Z
+    """,
+    re.VERBOSE,
+)
+"""Finds what is either a span of hours or a clock with an offset."""
+_WESTERNMOST_OFFSET_HOURS: Final = 12
 _EAST_ASIAN_DATE: Final = re.compile(
     r"^([0-9]{4})[年년] ?([0-9][0-9]?)[月월] ?([0-9][0-9]?)[日일] ?"
 )
@@ -152,8 +160,18 @@ def _split_without_weekday(text: str) -> tuple[WrittenDate, str] | None:
 
 
 def is_span_of_hours(text: str) -> bool:
-    """Return whether a time ends like `14:00-15:00`, although no zone has such an offset."""
-    return _SPAN_OF_HOURS.search(text) is not None
+    """Return whether a time may end in a span such as `09:00-10:00`, and not in an offset.
+
+    A span runs forwards. After a `T` or in another spelling, only an impossible offset counts.
+    """
+    if (match := SPAN_OF_HOURS.search(text)) is None:
+        return False
+    end_hour = int(match["end_hour"])
+    if end_hour > _WESTERNMOST_OFFSET_HOURS:
+        return True
+    if match["before"] == "T" or match["gap"] or not match["end_minute"]:
+        return False
+    return (end_hour, match["end_minute"]) > (int(match["hour"]), match["minute"])
 
 
 @lru_cache(maxsize=16_384)

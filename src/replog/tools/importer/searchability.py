@@ -16,6 +16,7 @@ from replog.tools.importer.dates import (
     AFTER_HOUR,
     has_unclear_zone,
     is_irregular_iso_date,
+    is_span_of_hours,
     lacks_year,
     split_date,
 )
@@ -24,7 +25,13 @@ from replog.tools.importer.months import MONTHS
 from replog.tools.importer.records import RecordBatch, SourceRecord
 from replog.tools.importer.source import InputError, Source
 from replog.tools.importer.split_times import SPLIT_CHECK_RECORDS, find_split_times
-from replog.tools.importer.times import ROUNDING_WARNING, YEAR_ADVICE, is_rounded, parse_range_time
+from replog.tools.importer.times import (
+    ROUNDING_WARNING,
+    SPAN_ADVICE,
+    YEAR_ADVICE,
+    is_rounded,
+    parse_range_time,
+)
 from replog.tools.importer.timestamps import TIMESTAMP
 from replog.tools.importer.weekdays import weekday_after_date, weekday_before_date, weekday_pattern
 
@@ -39,6 +46,7 @@ _TIME_FIELDS_MAX: Final = 10
 _CHECKED_ROWS: Final = 1000
 """A table's dates are respelled, so only its first rows are checked for the rare other times."""
 _ISO_TIME: Final = re.compile(rb'"\d{4}-\d\d-\d\d')
+_POSSIBLE_SPAN: Final = re.compile(rb'"\d{4}-\d\d-\d\d[ T]\d\d?[:.]\d\d ?-[\d:.]{1,5} *"')
 _UNIX_TIME: Final = re.compile(rb'"?1\d{9}(?:\d{3}){0,3}(?:\.\d+)?"?')
 _UNIX_TIME_NAME: Final = re.compile(r"time|date|created|^ts$|at$", re.IGNORECASE)
 _WEEKDAY_IN_JSON: Final = weekday_pattern(_pattern_in_json)
@@ -150,6 +158,10 @@ class TimeFieldCheck:
                     f"has only the date, and {clock!r} seems to have its clock; to search by both, "
                     f"import with --time {shlex.quote(f'{date}+{clock}')}",
                 )
+        if record.row is None:  # The survey of a table's columns finds these.
+            for value in _POSSIBLE_SPAN.findall(message):
+                if is_span_of_hours(json.loads(value)):
+                    self._refuse_span(record, value)
         for match in _DOUBTFUL_TIME.finditer(message):
             name = message[message.rfind(b'"', 0, match.start() - 1) : match.start()]
             if name in self._seen_names or len(self._seen_names) == _TIME_FIELDS_MAX:
@@ -166,6 +178,16 @@ class TimeFieldCheck:
             if not is_readable or is_rounded(text):
                 self._seen_names.add(name)
                 self._add_time(record, match[1], is_readable=is_readable)
+
+    def _refuse_span(self, record: SourceRecord, value: bytes) -> None:
+        for keys, raw in walk_fields(record.message):
+            path = ".".join(keys)
+            if raw == value and path not in self._text_fields:
+                raise self._source.error(
+                    record.line,
+                    f"the field {path!r} has {value.decode()}, and {SPAN_ADVICE}. To import the "
+                    f"field as it is, add --text {shlex.quote(path)}",
+                )
 
     def finish(self, records: Iterable[RecordBatch]) -> None:
         """Raise `InputError` if a range would miss some of the records of a JSON file.
