@@ -748,7 +748,10 @@ def test_unclear_zone_after_a_date_and_its_weekday_is_refused(read, write):
 
 
 @pytest.mark.parametrize("write", [records, table])
-@pytest.mark.parametrize("span", ["09:00-10:00", "14:00-15:00", "14:00-15", "14:00 -15:00"])
+@pytest.mark.parametrize(
+    "span",
+    ["09:00-10:00", "14:00-15:00", "14:00-15", "14:00 -15:00", "09:00-10:00 CET", "11:00-1:00"],
+)
 def test_span_of_hours_is_refused_unless_it_is_to_stay_text(read, write, span):
     content = write("2026-01-12 08:00", f"2026-01-13 {span}")
     with pytest.raises(InputError, match=r"a clock or an offset.*--text event\.at"):
@@ -774,3 +777,8 @@ def test_offset_is_not_taken_for_a_span_of_hours(read, write, value, options):
     [message] = read(write(value), time="event.at", **options)
     expected = datetime.fromisoformat(value.replace(" -", "-"))
     assert datetime.fromisoformat(json.loads(message)["@timestamp"]) == expected
+
+
+def test_impossible_offset_is_refused_although_the_format_has_one(read):
+    with pytest.raises(InputError, match="a clock or an offset"):
+        read(table("2026-01-13 14:00-15:00"), time="event.at", time_format="%Y-%m-%d %H:%M%z")

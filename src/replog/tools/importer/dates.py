@@ -45,7 +45,7 @@ _END_OF_PERIOD: Final = re.compile(r"\D+\d\d?\.\d\d?\.\d{4}\b| à \d\d?\.\d\d?\.
 SPAN_OF_HOURS: Final = re.compile(
     r"""
     (?P<before>[ T]) (?P<hour>\d\d?) [:.] (?P<minute>\d\d) (?P<gap>[ ]?)
-    - (?P<end_hour>\d\d?) (?: [:.] (?P<end_minute>\d\d) )? \s* \Z
+    - (?P<end_hour>\d\d?) (?: [:.] (?P<end_minute>\d\d) )? (?: [ ] [A-Za-z][\w/]* )? \s* \Z
     """,
     re.VERBOSE,
 )
@@ -159,18 +159,21 @@ def _split_without_weekday(text: str) -> tuple[WrittenDate, str] | None:
     return WrittenDate(*match.group(1, 2, 3, 4)), clock
 
 
-def is_span_of_hours(text: str) -> bool:
+def is_span_of_hours(text: str, *, expects_offset: bool = False) -> bool:
     """Return whether a time may end in a span such as `09:00-10:00`, and not in an offset.
 
-    A span runs forwards. After a `T` or in another spelling, only an impossible offset counts.
+    A span runs forwards, or ends like `-1:00`. Only an impossible offset counts after a `T`, in
+    another spelling, or with `expects_offset`.
     """
     if (match := SPAN_OF_HOURS.search(text)) is None:
         return False
     end_hour = int(match["end_hour"])
     if end_hour > _WESTERNMOST_OFFSET_HOURS:
         return True
-    if match["before"] == "T" or match["gap"] or not match["end_minute"]:
+    if expects_offset or match["before"] == "T" or match["gap"] or not match["end_minute"]:
         return False
+    if len(match["end_hour"]) == 1:
+        return True
     return (end_hour, match["end_minute"]) > (int(match["hour"]), match["minute"])
 
 

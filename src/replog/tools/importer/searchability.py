@@ -46,7 +46,9 @@ _TIME_FIELDS_MAX: Final = 10
 _CHECKED_ROWS: Final = 1000
 """A table's dates are respelled, so only its first rows are checked for the rare other times."""
 _ISO_TIME: Final = re.compile(rb'"\d{4}-\d\d-\d\d')
-_POSSIBLE_SPAN: Final = re.compile(rb'"\d{4}-\d\d-\d\d[ T]\d\d?[:.]\d\d ?-[\d:.]{1,5} *"')
+_POSSIBLE_SPAN: Final = re.compile(
+    rb'"\d{4}-\d\d-\d\d[ T]\d\d?[:.]\d\d ?-[\d:.]{1,5}(?: [\w/]+)? *"'
+)
 _UNIX_TIME: Final = re.compile(rb'"?1\d{9}(?:\d{3}){0,3}(?:\.\d+)?"?')
 _UNIX_TIME_NAME: Final = re.compile(r"time|date|created|^ts$|at$", re.IGNORECASE)
 _WEEKDAY_IN_JSON: Final = weekday_pattern(_pattern_in_json)

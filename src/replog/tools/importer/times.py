@@ -100,8 +100,8 @@ ROUNDING_WARNING: Final = (
     "their digits"
 )
 SPAN_ADVICE: Final = (
-    "its end may be a clock or an offset from UTC; give a clock a field of its own, or write "
-    "seconds before an offset, as in 09:00:00-10:00"
+    "its end may be a clock or an offset from UTC; give a clock a field of its own, or read an "
+    "offset with --time and a --time-format such as '%Y-%m-%d %H:%M%z'"
 )
 YEAR_ADVICE: Final = "add the year to the times in the file, as in 'Mar 24 2026 14:42:00'"
 
@@ -167,7 +167,7 @@ class TimeParser:
             zone_cell: the zone that the record names in another field.
         """
         text = " ".join(text.split())  # Browsers write a narrow no-break space before AM and PM.
-        if is_span_of_hours(text) and "%z" not in (self._format or ""):
+        if is_span_of_hours(text, expects_offset="%z" in (self._format or "")):
             raise ValueError(SPAN_ADVICE)
         has_clock = True
         if self._format is not None and self._given_order is None:
