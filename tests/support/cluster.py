@@ -215,6 +215,14 @@ class Node:
             subprocess.run(command, capture_output=True, text=True, check=True).stdout
         )
 
+    def copy_data(self, target: Path) -> None:
+        """Copy the running node's directory. The node is paused, so that no file disappears."""
+        self.send(signal.SIGSTOP)
+        try:
+            shutil.copytree(self.data, target)
+        finally:
+            self.send(signal.SIGCONT)
+
     def segment_files(self) -> list[Path]:
         return sorted((self.data / "segments").glob("*"))
 

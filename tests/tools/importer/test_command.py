@@ -527,7 +527,7 @@ def test_import_does_not_continue_after_a_loss_of_its_entries(promotable, tmp_pa
     importer = Importer(promotable.master.url, tmp_path)
     path = importer.write("a", events(0, 45))
     importer.interrupt(path, first_row=1)
-    shutil.copytree(promotable.master.data, tmp_path / "copy")
+    promotable.master.copy_data(tmp_path / "copy")
     importer.interrupt(path, first_row=21)
     promote(promotable, tmp_path / "copy")
     with Client(importer.url) as client:
@@ -549,7 +549,7 @@ def test_running_import_stops_only_if_a_promotion_loses_its_entries(
     def delete_and_promote(table, batch):
         delete(table, batch)
         if batch.rows[0].id == 1:
-            shutil.copytree(promotable.master.data, tmp_path / "copy")
+            promotable.master.copy_data(tmp_path / "copy")
         if batch.rows[0].id == 11:
             promote(promotable, tmp_path / "copy" if is_lossy else None)
 
