@@ -121,7 +121,7 @@ def test_double_click_requests_one_retry(open_cluster, open_console):
     click_twice(
         page,
         ".undelivered .retry",
-        between=lambda: open_console.wait_for_text("#outcome", "has been asked"),
+        between=lambda: open_console.wait_for_text("#outcome", "no retry is pending"),
     )
     page.click("#close-outcome")
     assert len(retries) == 1
