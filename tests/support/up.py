@@ -13,7 +13,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from replog.testing import LANE_PORTS, free_ports
+from replog.server.supervisor import LESSON_PORT_OFFSET
+from replog.testing import LANE_PORTS, free_ports, is_port_free
 from tests.support.cluster import clean_environment
 from tests.support.launching import ROOT
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -71,13 +72,16 @@ def port_for_up() -> int:
     """Return a `--port` for up to five nodes, and take all of their ports out of `free_ports`.
 
     The nodes outlive a killed `replog up` for a moment. If the next test got one of their ports,
-    its new node would follow the old master. The lesson's ports, 90 higher, must also be in this
-    process's range.
+    its new node would follow the old master. The lesson's two ports must also be in this process's
+    range, and free: a server of a longer-lived fixture may hold one.
     """
     for _ in range(100):
         ports = free_ports(5)
         first = ports[0]
-        if ports == [*range(first, first + 5)] and first % LANE_PORTS < LANE_PORTS - 100:
+        if ports != [*range(first, first + 5)] or first % LANE_PORTS >= LANE_PORTS - 100:
+            continue
+        lesson_port = first + LESSON_PORT_OFFSET
+        if is_port_free(lesson_port) and is_port_free(lesson_port + 1):
             return first
     raise AssertionError("no five free ports in a row")
 
