@@ -55,7 +55,7 @@ def test_all_spellings_of_an_instant_are_equal_to_the_nanosecond(value):
     assert holds(value, "<2026-02-01T00:00:00.000000001Z")
     assert holds(value, ">2026-01-31T23:59:59.999999999Z")
     assert holds(value, ">0001-01-01T00:00+23:59")
-    assert holds(value, "<9999-12-31T23:59-23:59")
+    assert holds(value, "<9999-12-31T23:59-12:00")
 
 
 @pytest.mark.parametrize(
@@ -146,6 +146,8 @@ def test_last_day_of_the_calendar_can_be_a_bound():
         ("2026-02-28 10:00:00 -0300 -03", True),
         ("2026-02-28 10:00:00.5 +0100 CET m=+0.01", True),
         ("2026-02-28 10:00:00 GMT+0530 (India Standard Time)", True),
+        ("2026-02-28 14:00-15:00", True),
+        ("2026-02-28 14:00-15:00 call with Eve", False),
         ("2026-02-28_10.30.15_bob.jpg", False),
         ("2026-02-28T10:00:00Z#ann", False),
         ("2026-02-28 10:00 call with Eve", False),
@@ -154,6 +156,12 @@ def test_last_day_of_the_calendar_can_be_a_bound():
 def test_equality_finds_only_a_value_that_is_nothing_but_a_time(value, is_equal):
     assert holds(value, ">=2026-02-28")
     assert holds(value, "=2026-02-28") is is_equal
+
+
+def test_span_of_hours_in_a_condition_finds_only_that_span():
+    span = "2026-02-28 14:00-15:00"
+    values = [span, "2026-02-28 14:00-16:00", "2026-02-28 14:00", "2026-03-01 05:00"]
+    assert [value for value in values if holds(value, f"={span}")] == [span]
 
 
 @pytest.mark.parametrize(

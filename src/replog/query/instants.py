@@ -60,6 +60,19 @@ _DATE_AND_CLOCK: Final = re.compile(
     """,
     re.ASCII | re.VERBOSE,
 )
+_SPAN_OF_HOURS: Final = re.compile(
+    r"""
+    \A (?P<start> [-\d]{8,10} [T ] [\d:.,]{4,} ) [ ]?
+    (?:
+      # No zone is more than 12 hours behind UTC, so this is no offset.
+      - (?: 1[3-9] | 2[0-4] | 12(?=[:.]?(?!00)\d\d) ) (?:[:.]?[0-5]\d){0,2}
+      | (?: -[ ] | \u2013[ ]? ) \d\d? (?::[0-5]\d){1,2}
+    )
+    (?:[.,]\d+)? (?! [:.,]?\d | [ ]?[AaPp]\.?[Mm]\b )
+    """,
+    re.ASCII | re.VERBOSE,
+)
+"""Matches a date with a span such as `14:00-15:00`, unless its end can be an offset."""
 _TWELVE_HOUR_SUFFIX: Final = re.compile(r" [AaPp]\.?[Mm]\b", re.ASCII)
 _CLOCK_AND_ZONE: Final = re.compile(
     r"(....-\d\d-..(?:[T ]\d\d:\d\d(?::\d\d|(?![.,]))|\Z)|\d{8}T\d{6})"
@@ -140,6 +153,8 @@ def parse_period(text: str) -> Period | None:
     """
     if match := _CALENDAR_PERIOD.fullmatch(text):
         return _calendar_period_of(match, UTC)
+    if _SPAN_OF_HOURS.match(text):
+        return None
     if match := _ISO_TIME.fullmatch(text):
         parts = match.groups("")
         instant = _to_instant(parts)
@@ -200,8 +215,14 @@ def _in_zone(instant: int, zone: tzinfo) -> int:
     return instant - zone_offset_s(zone, clock) * SECOND
 
 
+def _without_end_of_span(text: str) -> str:
+    """A stored span of hours counts as its start, in the zone that follows its end."""
+    return _SPAN_OF_HOURS.sub(r"\g<start>", text)
+
+
 def is_only_time(text: str) -> bool:
     """Return False for a time that other text follows, as in the name of a file."""
+    text = _without_end_of_span(text)
     if _ISO_TIME.fullmatch(text) or (match := _DATE_AND_CLOCK.match(text)) is None:
         return True
     return _ONLY_ZONE.fullmatch(text[match.end() :].strip()) is not None
@@ -212,7 +233,7 @@ def stored_instant(text: str, zone: tzinfo = UTC) -> int | None:
 
     A time in an ambiguous or unknown zone has none. As UTC, it could be wrong by half a day.
     """
-    if (time := parse_stored_time(text)) is None:
+    if (time := parse_stored_time(_without_end_of_span(text))) is None:
         match = _CALENDAR_PERIOD.fullmatch(text)
         period = _calendar_period_of(match, zone) if match else None
         return period.start.instant if period and period.start else None
@@ -324,7 +345,7 @@ def _read_suffix(suffix: str) -> _ClockSuffix | None:
     if "/" in suffix or _TWELVE_HOUR_SUFFIX.match(suffix):
         return None
     text = f"{_EPOCH}{suffix}"
-    time = parse_stored_time(text)
+    time = parse_stored_time(_without_end_of_span(text))
     start = stored_instant(text)
     if time is None or start is None:
         return None
