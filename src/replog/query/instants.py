@@ -60,17 +60,14 @@ _DATE_AND_CLOCK: Final = re.compile(
     """,
     re.ASCII | re.VERBOSE,
 )
+IMPOSSIBLE_OFFSET: Final = r"-(?:1[3-9]|2[0-4]|12(?=[:.]?(?!00)\d\d))(?:[:.]?[0-5]\d){0,2}"
+"""No zone is more than 12 hours behind UTC, so this is the end of a span of hours."""
 _SPAN_OF_HOURS: Final = re.compile(
-    r"""
-    \A (?P<start> [-\d]{8,10} [T ] [\d:.,]{4,} ) [ ]?
-    (?:
-      # No zone is more than 12 hours behind UTC, so this is no offset.
-      - (?: 1[3-9] | 2[0-4] | 12(?=[:.]?(?!00)\d\d) ) (?:[:.]?[0-5]\d){0,2}
-      | (?: -[ ] | \u2013[ ]? ) \d\d? (?::[0-5]\d){1,2}
-    )
-    (?:[.,]\d+)? (?! [:.,]?\d | [ ]?[AaPp]\.?[Mm]\b )
-    """,
-    re.ASCII | re.VERBOSE,
+    r"\A(?P<start>[-\d]{8,10}[T ][\d:.,]{4,}) ?"
+    rf"(?:{IMPOSSIBLE_OFFSET}(?:[.,]\d+)?"
+    r"|(?:- |\u2013 ?)\d\d?:[0-5]\d(?! ?\+\d\b))"  # A `+1` after the end means the next day.
+    r"(?![:.,]?\d| ?[AaPp]\.?[Mm]\b)",
+    re.ASCII,
 )
 """Matches a date with a span such as `14:00-15:00`, unless its end can be an offset."""
 _TWELVE_HOUR_SUFFIX: Final = re.compile(r" [AaPp]\.?[Mm]\b", re.ASCII)

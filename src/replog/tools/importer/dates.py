@@ -10,7 +10,7 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from replog.query.instants import named_zone, parse_stored_time, stored_instant
+from replog.query.instants import IMPOSSIBLE_OFFSET, named_zone, parse_stored_time, stored_instant
 from replog.query.zones import AMBIGUOUS_ABBREVIATIONS, zone_of_time
 from replog.tools.importer.months import MONTH_NAME, is_english_month, read_month
 from replog.tools.importer.weekdays import weekday_after_date, weekday_before_date, weekday_pattern
@@ -50,7 +50,9 @@ SPAN_OF_HOURS: Final = re.compile(
     re.VERBOSE,
 )
 """Finds what is either a span of hours or a clock with an offset."""
-_WESTERNMOST_OFFSET_HOURS: Final = 12
+_CLOCK_AND_IMPOSSIBLE_OFFSET: Final = re.compile(
+    rf"[ T]\d\d?[:.][\d:.,]+ ?{IMPOSSIBLE_OFFSET}(?:[.,]\d+)?(?: [A-Za-z][\w/]*)?\s*\Z"
+)
 _EAST_ASIAN_DATE: Final = re.compile(
     r"^([0-9]{4})[年년] ?([0-9][0-9]?)[月월] ?([0-9][0-9]?)[日일] ?"
 )
@@ -165,16 +167,15 @@ def is_span_of_hours(text: str, *, expects_offset: bool = False) -> bool:
     A span runs forwards, or ends like `-1:00`. Only an impossible offset counts after a `T`, in
     another spelling, or with `expects_offset`.
     """
+    if _CLOCK_AND_IMPOSSIBLE_OFFSET.search(text):
+        return True
     if (match := SPAN_OF_HOURS.search(text)) is None:
         return False
-    end_hour = int(match["end_hour"])
-    if end_hour > _WESTERNMOST_OFFSET_HOURS:
-        return True
     if expects_offset or match["before"] == "T" or match["gap"] or not match["end_minute"]:
         return False
     if len(match["end_hour"]) == 1:
         return True
-    return (end_hour, match["end_minute"]) > (int(match["hour"]), match["minute"])
+    return (int(match["end_hour"]), match["end_minute"]) > (int(match["hour"]), match["minute"])
 
 
 @lru_cache(maxsize=16_384)
