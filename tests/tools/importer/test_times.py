@@ -782,11 +782,16 @@ def test_offset_is_not_taken_for_a_span_of_hours(read, write, value, options):
 @pytest.mark.parametrize("write", [records, table])
 @pytest.mark.parametrize("date", ["2026-01-13 ", "2026-01-13T", "13 Jan 2026 "])
 @pytest.mark.parametrize(
-    "span", ["14:00:00-15:00:00", "14:00:00-15:00", "14:00-1500", "11:30-12:30"]
+    "span", ["14:00:00-15:00:00", "14:00:00-15:00", "14:00-1500", "11:30-12:30", "14:00-15 (CET)"]
 )
 def test_impossible_offset_never_shifts_the_time_of_an_event(read, write, date, span):
     with pytest.raises(InputError, match="a clock or an offset"):
         read(write(date + span), time="event.at", **PACIFIC)
+
+
+def test_impossible_offset_is_refused_after_a_clock_without_colons(read):
+    with pytest.raises(InputError, match="a clock or an offset"):
+        read(table("20260113T140000-1500"), time="event.at")
 
 
 def test_impossible_offset_is_refused_although_the_format_has_one(read):

@@ -51,7 +51,7 @@ SPAN_OF_HOURS: Final = re.compile(
 )
 """Finds what is either a span of hours or a clock with an offset."""
 _CLOCK_AND_IMPOSSIBLE_OFFSET: Final = re.compile(
-    rf"[ T]\d\d?[:.][\d:.,]+ ?{IMPOSSIBLE_OFFSET}(?:[.,]\d+)?(?: [A-Za-z][\w/]*)?\s*\Z"
+    rf"(?:[ T]\d\d?[:.]\d\d(?:[:.]\d\d(?:[.,]\d+)?)?|T\d{{4}}[\d.,]*) ?{IMPOSSIBLE_OFFSET}(?!\d)"
 )
 _EAST_ASIAN_DATE: Final = re.compile(
     r"^([0-9]{4})[年년] ?([0-9][0-9]?)[月월] ?([0-9][0-9]?)[日일] ?"
