@@ -38,6 +38,8 @@ class Ledger:
             database.execute("INSERT INTO work VALUES (?)", [entry.message])
 
         with closing(sqlite3.connect(self._path)) as database:
+            # With a sync for each entry, a busy disk lets a drill's writers outrun the consumer.
+            database.execute("PRAGMA synchronous = OFF")
             try:
                 client.consume_exactly_once(
                     self.name, handle, transaction=lambda: database, until_now=True
