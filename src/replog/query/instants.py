@@ -65,8 +65,8 @@ IMPOSSIBLE_OFFSET: Final = r"-(?:1[3-9]|2[0-4]|12(?=[:.]?(?!00)\d\d))(?:[:.]?[0-
 _SPAN_OF_HOURS: Final = re.compile(
     r"\A(?P<start>[-\d]{8,10}[T ][\d:.,]{4,}) ?"
     rf"(?:{IMPOSSIBLE_OFFSET}(?:[.,]\d+)?"
-    # `00:15:32` in a log line is a duration, and `+1` after the end means the next day.
-    r"|(?:- |\u2013 ?)(?!00?:\d\d:)\d\d?(?::[0-5]\d){1,2}(?! ?\+\d(?![:.]?\d)))"
+    # Here, an end with seconds may be a log line's duration, and `+1` means the next day.
+    r"|(?:- |\u2013 ?)\d\d?:[0-5]\d(?! ?\+\d(?![:.]?\d)))"
     r"(?![:.,]?\d| ?[AaPp]\.?[Mm]\b)",
     re.ASCII,
 )
