@@ -10,7 +10,7 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page
 
 from replog.http.routes.administration.cluster import ClusterView
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 NETWORK_ERRORS = re.compile(
     "ERR_(CONNECTION_(REFUSED|RESET)|EMPTY_RESPONSE|NETWORK_CHANGED|SOCKET_NOT_CONNECTED)"
@@ -23,6 +23,16 @@ Chromium also aborts requests when an address of the machine changes, as it does
 HIDEABLE = """
 Object.defineProperty(document, 'hidden', {get: () => window.isHidden ?? false});
 """
+
+AUTOMATIC_COUNT_MS = 5000
+"""After this time, the chart stops counting until the user asks for more."""
+
+PATIENT_COUNT = f"""{{
+  const schedule = setTimeout
+  window.setTimeout = (run, ms) =>
+    schedule(run, ms === {AUTOMATIC_COUNT_MS} ? {1000 * DEADLINE_S} : ms)
+}}"""
+"""Lets a count finish on a busy machine. A test of the limit replaces this with `page.clock`."""
 
 
 class Console:
@@ -45,6 +55,7 @@ class Console:
         self.requests: list[str] = []
         self.errors: list[str] = []
         self.page.add_init_script(HIDEABLE)
+        self.page.add_init_script(PATIENT_COUNT)
         self.page.on("request", lambda request: self.requests.append(request.url))
         self.page.on("pageerror", lambda error: self.errors.append(str(error)))
         self.page.on("console", lambda message: self.errors.append(message.text))
