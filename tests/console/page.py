@@ -32,7 +32,10 @@ PATIENT_COUNT = f"""{{
   window.setTimeout = (run, ms) =>
     schedule(run, ms === {AUTOMATIC_COUNT_MS} ? {1000 * DEADLINE_S} : ms)
 }}"""
-"""Lets a count finish on a busy machine. A test of the limit replaces this with `page.clock`."""
+"""Lets a count finish on a busy machine.
+
+`page.clock` replaces this `setTimeout`, so a test that uses the clock has the real limit.
+"""
 
 
 class Console:
