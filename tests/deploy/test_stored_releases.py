@@ -30,6 +30,8 @@ and `taken-over` is `data` after a take-over. Both have one more entry, which re
 
 OPTIONS = ("--take-over", "--write-concern", "1")
 
+CAUGHT_UP = "/readyz?caught_up=1"
+
 
 def wait_for_field_index(cluster: ProcessCluster, node: str) -> None:
     def is_built() -> bool:
