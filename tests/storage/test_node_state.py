@@ -3,10 +3,12 @@
 import errno
 import json
 import os
+from hashlib import sha256
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from replog.core.errors import FormatError, OutOfSpaceError, StorageError
 from replog.core.types import EntryId, Epoch, Head, LogId, NodeId, Position
@@ -232,6 +234,41 @@ def test_node_state_keeps_the_keys_that_older_versions_wrote(json_path):
     stored_keys = list(json.loads(json_path.read_text()))
     assert stored_keys[-5:] == ["accepted", "spent", "list_number", "beginning", "check"]
     assert load(json_path) == state
+
+
+def write_with_checksum(path, fields):
+    """Write the file as docs/internals/storage-format.md describes it."""
+    check = sha256(json.dumps(fields, separators=(",", ":")).encode()).hexdigest()
+    path.write_text(json.dumps({**fields, "check": check}, indent=2) + "\n")
+
+
+@pytest.mark.parametrize("is_first", [True, False], ids=["first", "last"])
+def test_fields_of_a_later_release_survive_a_rewrite(json_path, is_first):
+    later = {
+        "lease": {"holder": "b", "ids": [1, 2**70], "share": 0.25, "until": None},
+        "is_paused": False,
+        "trim_point": "the name of an attribute",
+        "unknown_fields": 7,
+    }
+    store_node_state(DISK, str(json_path), STATE)
+    known = json.loads(json_path.read_text())
+    del known["check"]
+    write_with_checksum(json_path, later | known if is_first else known | later)
+
+    state = load(json_path)
+    assert replace(state, unknown_fields={}) == STATE
+    store_node_state(DISK, str(json_path), replace(state, epoch=Epoch(8)))
+
+    expected = json_path.with_name("expected.json")
+    write_with_checksum(expected, known | {"epoch": 8} | later)
+    assert json_path.read_text() == expected.read_text()
+
+
+def test_unknown_field_that_the_checksum_does_not_cover_is_rejected(json_path):
+    store_node_state(DISK, str(json_path), STATE)
+    json_path.write_text(json_path.read_text().replace('  "check"', '  "later": 1,\n  "check"'))
+    with pytest.raises(StorageError, match="checksum"):
+        load(json_path)
 
 
 def test_altered_or_shortened_node_state_is_rejected(json_path):

@@ -1,7 +1,7 @@
 """`diverged`, which exists while a node knows that its log differs from the cluster's.
 
-It holds the reason as text. It is not part of `node.json`, because earlier releases refuse unknown
-fields there.
+It holds the reason as text. It is not part of `node.json`, because releases up to 2.0.0 refuse
+unknown fields there.
 """
 
 from __future__ import annotations

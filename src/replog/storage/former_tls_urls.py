@@ -1,8 +1,8 @@
 """`former-tls-urls`: the `http` URLs of members that were listed with `https`, one per line.
 
 The next membership record, such as that of a take-over or a trim, stores the `http` URLs. Only this
-file then shows that those members may still use TLS. It is not part of `node.json`, because earlier
-releases refuse unknown fields there.
+file then shows that those members may still use TLS. It is not part of `node.json`, because
+releases up to 2.0.0 refuse unknown fields there.
 """
 
 from __future__ import annotations

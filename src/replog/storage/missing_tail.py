@@ -1,6 +1,6 @@
 """`incomplete.json`, which exists while a node waits for entries that readers expect it to have.
 
-It is not part of `node.json`, because earlier releases refuse unknown fields there.
+It is not part of `node.json`, because releases up to 2.0.0 refuse unknown fields there.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """`retention.json`, which lists the nodes that last disagreed with this one about retention.
 
-It is not part of `node.json`, because earlier releases refuse unknown fields there.
+It is not part of `node.json`, because releases up to 2.0.0 refuse unknown fields there.
 """
 
 from __future__ import annotations
