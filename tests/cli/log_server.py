@@ -54,9 +54,16 @@ class FakeLog:
     def default_health(self):
         last = len(self.messages)
         return {
-            "role": self.role, "status": "ok", "log_id": self.log_id, "last_id": last,
-            "committed_id": last, "head": self.hash_at(last), "secondaries": [], **self.health,
-        }  # fmt: skip
+            "role": self.role,
+            "status": "ok",
+            "log_id": self.log_id,
+            "first_log_id": self.log_id,
+            "last_id": last,
+            "committed_id": last,
+            "head": self.hash_at(last),
+            "secondaries": [],
+            **self.health,
+        }
 
 
 @contextmanager

@@ -206,6 +206,7 @@ class FakeCluster:
             "status": self.statuses.get(url, "ok"),
             "node_id": url,
             "log_id": self.log_ids.get(url, "one"),
+            "first_log_id": self.log_ids.get(url, "one"),
             "epoch": 1,
             "first_id": self.first_ids.get(url, 1),
             "last_id": len(self.messages),

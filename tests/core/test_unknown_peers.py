@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from replog import __version__
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.events import LinkId
@@ -59,7 +60,7 @@ def test_longest_idle_unknown_peer_is_dropped_at_the_limit() -> None:
         assert not closed(follower.step(ev.LinkOpened(LinkId(100 + number))))
     follower.receive(Fetch(GENESIS, None), link=LinkId(100))
     assert closed(follower.step(ev.LinkOpened(LinkId(500)))) == [101]
-    newer = Welcome(LogId("log"), NodeId("n"), Epoch(2), "http://n", ())
+    newer = Welcome(LogId("log"), NodeId("n"), Epoch(2), "http://n", (), release=__version__)
     follower.receive(newer, link=LinkId(500))
     assert follower.core.state.leader_link == 500, "a leader can still connect"
 

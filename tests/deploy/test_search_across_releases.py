@@ -1,4 +1,4 @@
-"""Searches and filtered consumers while a cluster moves between 1.13.0 and this release."""
+"""The field indexes and filtered consumers that 1.13.0 stored under its own rules of a search."""
 
 import json
 import re
@@ -42,11 +42,18 @@ print(json.dumps(handled))
 """
 
 
-def restart(cluster, node, *, is_previous):
-    cluster.stop(node)
-    cluster.previous = cluster.previous | {node} if is_previous else cluster.previous - {node}
-    cluster.start(node)
-    cluster.wait_voting()
+def upgrade(cluster):
+    for node in cluster.nodes:
+        cluster.stop(node)
+    cluster.previous = set()
+    cluster.start_all().wait_voting()
+    cluster.wait_for_equal_logs()
+
+
+def append(cluster, message):
+    """Append without the client, which refuses these nodes."""
+    body = json.dumps({"message": message, "w": "all"})
+    cluster.request(cluster.current_master(), "POST", "/logs", body).raise_for_status()
 
 
 def search(cluster, node, condition):
@@ -60,7 +67,7 @@ def has_index(cluster, node):
     return indexed >= len(EVENTS) and pending == 0
 
 
-def test_each_node_applies_its_own_rules_and_never_trusts_the_index_of_the_other(tmp_path):
+def test_upgraded_node_does_not_trust_the_old_index(tmp_path):
     def assert_rules(node):
         """Search before the node can have rebuilt its index, and again after it has."""
         column = 0 if node in cluster.previous else 1
@@ -72,24 +79,15 @@ def test_each_node_applies_its_own_rules_and_never_trusts_the_index_of_the_other
 
     with MixedCluster(tmp_path, previous=(MASTER, S1, S2), version=OLD_RULES) as cluster:
         cluster.start_all().wait_voting()
-        with cluster.client() as client:
-            for event in EVENTS:  # Each gets its own group of the index.
-                client.append(event + " " * 10_000)
-            for _ in range(20):  # These seal the first segment.
-                client.append(" " * 1_000_000, w="all")
+        for event in EVENTS:  # Each gets its own group of the index.
+            append(cluster, event + " " * 10_000)
+        for _ in range(20):  # These seal the first segment.
+            append(cluster, " " * 1_000_000)
         cluster.wait_for_equal_logs()
         old_index = assert_rules(S1)
 
-        restart(cluster, S1, is_previous=False)
+        upgrade(cluster)
         assert assert_rules(S1) != old_index
-        assert_rules(MASTER)
-        for node in (MASTER, S1):
-            with cluster.client(node) as client:
-                for where in ({"zip": "1234"}, {"who": " ann"}):
-                    assert [entry.id for entry in client.read(where=where)] == [1]
-
-        restart(cluster, S1, is_previous=True)
-        assert assert_rules(S1) == old_index
 
 
 def test_stored_consumers_resume_under_the_new_rules_or_stop_with_the_cause(tmp_path):
@@ -103,13 +101,12 @@ def test_stored_consumers_resume_under_the_new_rules_or_stop_with_the_cause(tmp_
     }
     with MixedCluster(tmp_path, previous=(MASTER, S1, S2), version=OLD_RULES) as cluster:
         cluster.start_all().wait_voting()
-        with cluster.client() as client:
-            client.append_many(EVENTS, w="all")
+        for event in EVENTS:
+            append(cluster, event)
         before = json.loads(cluster.run_previous("-c", CONSUME, json.dumps(filters)))
         assert (before["amount"], before["day"], before["admin"]) == ([1], [1], [1, 3])
 
-        for node in cluster.nodes:
-            restart(cluster, node, is_previous=False)
+        upgrade(cluster)
         with cluster.client() as client:
             client.append_many(EVENTS, w="all")
 

@@ -10,6 +10,7 @@ from unittest.mock import ANY, Mock
 import pytest
 from msgspec.structs import replace
 
+from replog import __version__
 from replog.core import effects, events
 from replog.core.consumers import ConsumerState, DeleteConsumer, Denied, DeniedReason
 from replog.core.effects import AnswerRead, Effect, LogEvent, LogLevel, LogMessage, Persist, Send
@@ -95,7 +96,7 @@ async def test_every_message_is_sent_once_and_in_order(node, peer, can_wait_for_
 
 async def test_batch_replaces_a_commit_update_and_its_latency_is_measured(node, peer):
     frame, latencies = node.frames[1], node.node.timeline._current_replications
-    await peer.send(Welcome("log", "peer", 7, "http://peer", ()))
+    await peer.send(Welcome("log", "peer", 7, "http://peer", (), release=__version__))
     await node.perform(Send(peer.link, CommitUpdate(7, 1)), Send(peer.link, frame))
     assert await peer.received() == [frame]
     for head, measured in ((frame.after, []), (frame.head, ["http://peer"])):

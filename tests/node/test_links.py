@@ -7,6 +7,7 @@ from unittest.mock import ANY
 import pytest
 from msgspec.structs import replace
 
+from replog import __version__
 from replog.core import events
 from replog.core.effects import CloseLink, Dial, PersistBatches, StoreLogId
 from replog.core.messages import Batches, Heartbeat, Welcome
@@ -94,7 +95,7 @@ SHORT_AND_LONG = pytest.mark.parametrize(
 async def welcomed(node):
     """Return a new peer, which may send large frames."""
     peer = await node.connect()
-    await peer.send(Welcome(LOG, "master", 1, "http://master", ()))
+    await peer.send(Welcome(LOG, "master", 1, "http://master", (), release=__version__))
     return peer
 
 

@@ -12,14 +12,13 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from replog import AsyncClient, Client, Counts, NotAllowedError, RequestError, TrimmedError
+from replog import AsyncClient, Client, Counts, NotAllowedError, TrimmedError
 from replog.client.reading import counts as client_counts
 from replog.credentials.tokens import add_token
 from replog.query.groups import GROUPS_MAX
 from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, S1, ProcessCluster, call, responds
 from tests.support.old_log import OldLog
-from tests.support.previous_release import MixedCluster
 from tests.support.waiting import wait_until
 
 SEED = 7
@@ -439,14 +438,3 @@ def test_command_prints_a_total_a_table_or_json(urls):
     ):
         result = run(*refused.split())
         assert (result.exit_code, result.stdout) == (2, ""), refused
-
-
-@pytest.mark.slow
-def test_node_of_the_previous_release_is_named_as_too_old(tmp_path):
-    with MixedCluster(tmp_path, previous=[S1], failover=False) as cluster:
-        customer = add_token(str(tmp_path / "tokens"), "acme", "read:acme/")
-        cluster.start_all()
-        for token in (cluster.token, customer):
-            client = cluster.client(S1, token=token)
-            with client, pytest.raises(RequestError, match="too old"):
-                client.count("action", topic="acme/*")

@@ -13,7 +13,6 @@ from tests.cli.runner import invoke
 from tests.processes.balancer import Balancer
 from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, ProcessCluster, call
-from tests.support.previous_release import MixedCluster
 from tests.support.waiting import wait_until
 
 READS = {
@@ -195,17 +194,3 @@ def test_consumer_with_a_start_time_waits_for_the_master(tmp_path, short_wait, r
             cluster.start(MASTER)
             job.result()
     assert [entry.message for entry in handled] == ["kept"]
-
-
-@pytest.mark.slow
-def test_topics_are_current_during_a_rolling_upgrade(tmp_path, request):
-    with MixedCluster(tmp_path, previous=[S1], failover=False) as cluster:
-        with cluster.start_all().client(MASTER) as writer:
-            writer.append("placed", topic="orders", w="all")
-        with cluster.client(S1) as reader:
-            assert [topic.topic for topic in reader.topics()] == ["orders"]
-            cluster.kill(MASTER)
-            assert [topic.topic for topic in reader.topics(level="committed")] == ["orders"]
-            request.getfixturevalue("short_wait")
-            with pytest.raises(NotFreshError):
-                list(reader.topics())

@@ -1,8 +1,6 @@
 """A token with some prefixes reads all of them, and no others, without naming them."""
 
 import json
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import islice
@@ -14,8 +12,7 @@ from replog import AsyncClient, Client, NotAllowedError, UnknownIdError
 from replog.credentials.tokens import add_token
 from replog.query.topic_filter import TOPIC_PATTERNS_MAX
 from tests.cli.runner import invoke
-from tests.support.cluster import ProcessCluster, clean_environment
-from tests.support.previous_release import extract_previous_release
+from tests.support.cluster import ProcessCluster
 from tests.support.waiting import DEADLINE_S, wait_until
 
 TOPICS = ["acme/a", "beta/a", "news/x", None, "acme/b", "acme-labs/a", "news/x", "beta/a"]
@@ -186,38 +183,6 @@ async def test_asynchronous_client_reads_the_prefixes(node):
     async with AsyncClient(node.url, token=node.tokens["acme"]) as client:
         assert [entry.id async for entry in client.read()] == OWN_IDS
         assert (await client.get(7)).topic == "news/x"
-
-
-PREVIOUS_CLIENT = """
-import sys, pytest, replog
-
-with replog.Client(sys.argv[1], token=sys.argv[2]) as client:
-    for start in (client.follow, client.read):
-        assert next(start(1, topic="acme/*")).id == 1
-        with pytest.raises(replog.NotAllowedError):
-            next(start(1))
-    with pytest.raises(replog.NotAllowedError):
-        client.get(2)
-"""
-
-
-def test_client_of_the_previous_release_is_refused_unless_it_names_a_topic(node):
-    """It takes a gap in the ids for a fault, and would reconnect forever."""
-    done = subprocess.run(
-        [sys.executable, "-c", PREVIOUS_CLIENT, node.url, node.tokens["acme"]],
-        env=clean_environment({"PYTHONPATH": str(extract_previous_release("1.13.0"))}),
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=DEADLINE_S,
-    )
-    assert done.returncode == 0, done.stderr
-
-
-def test_client_of_the_previous_release_finds_a_start_position_without_a_topic(node):
-    headers = {"Authorization": f"Bearer {node.tokens['acme']}", "User-Agent": "replog"}
-    response = httpx2.get(f"{node.url}/logs?since=2020-01-01&limit=0", headers=headers)
-    assert (response.status_code, response.headers["log-first"]) == (200, "1")
 
 
 def test_commands_print_the_prefixes(node):

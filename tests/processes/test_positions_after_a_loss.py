@@ -222,7 +222,7 @@ def test_import_through_a_secondary_refuses_only_the_file_that_a_promotion_lost(
 
 
 @pytest.mark.slow
-def test_previous_release_replicates_the_new_id_and_uses_it_once_upgraded(tmp_path):
+def test_previous_release_uses_the_id_from_a_take_over_by_this_release(tmp_path):
     with MixedCluster(tmp_path, previous=[MASTER, S2], failover=False) as cluster:
         cluster.start_all()
         with cluster.client(MASTER) as client:
@@ -240,13 +240,7 @@ def test_previous_release_replicates_the_new_id_and_uses_it_once_upgraded(tmp_pa
             new_cursor = cursor_at_end(client)
             assert read_on(client, kept_cursor) == (new, False)
             assert read_on(client, lost_cursor) == (new, True)
-        assert cluster.request(S2, "GET", f"/logs?from={new_cursor}").status_code == 409
         assert "differ" not in replog("doctor", "--url", cluster.url(S1)).stdout
-
-        cluster.stop(S2)
-        cluster.previous.remove(S2)
-        cluster.start(S2)
-        cluster.wait_ready(S2)
         with cluster.client(S2) as client:
             assert read_on(client, new_cursor) == ([], False)
             assert read_on(client, lost_cursor) == (new, True)

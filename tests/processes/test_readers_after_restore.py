@@ -260,8 +260,7 @@ def test_previous_release_serves_a_kept_log_and_lets_no_reader_skip(tmp_path, fa
         cluster.wait_for_equal_logs()
         for node in cluster.nodes:
             kept = cluster.request(node, "GET", f"/logs?from={BEHIND_ID + 1}-{log.suffix}")
-            if kept.status_code != 409 or node not in cluster.previous:
-                assert [entry["message"] for entry in kept.json()] == [*RESTORED, *NEW][BEHIND_ID:]
+            assert [entry["message"] for entry in kept.json()] == [*RESTORED, *NEW][BEHIND_ID:]
             lost = cluster.request(node, "GET", f"/logs?from={AHEAD_ID + 1}-{log.suffix}")
             assert lost.status_code == 409
 

@@ -44,11 +44,10 @@ def test_restored_cluster_works_once_the_old_log_is_gone(tmp_path, failover, is_
         wait_until(lambda: health(cluster, MASTER)["status"] == "log-found-elsewhere", "it waits")
         cluster.start(S1)
         wait_until(lambda: health(cluster, S1)["last_id"] == 1, "the new log is copied")
-        if not is_previous:
-            wait_until((cluster.node[S2].data / "diverged").exists, "the old node knows")
-            assert cluster.request(S2, "GET", "/readyz").status_code == 503
-            report = replog("doctor", "--url", cluster.url(MASTER)).stdout
-            assert f"✗ {cluster.url(S2)}: another log" in report
+        wait_until((cluster.node[S2].data / "diverged").exists, "the old node knows")
+        assert cluster.request(S2, "GET", "/readyz").status_code == 503
+        report = replog("doctor", "--url", cluster.url(MASTER)).stdout
+        assert f"✗ {cluster.url(S2)}: another log" in report
         cluster.stop(S2)
         cluster.empty(S2)
         cluster.start(S2)

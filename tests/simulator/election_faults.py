@@ -12,6 +12,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from replog import __version__
 from replog.core.effects import Effect, Persist, PersistBatches, Send, StoreEpoch, TruncateLog
 from replog.core.events import LeaderTransferRequested, LinkOpened, Received
 from replog.core.messages import (
@@ -238,7 +239,7 @@ def imitate_former_members(world: World, node: SimNode) -> None:
         messages = (
             VoteRequest(epoch, former, recency, is_pre_vote=False),
             VoteRequest(epoch + 1, former, recency, is_pre_vote=True),
-            Welcome(log_id, former, node.core.epoch - 1, "http://former", ()),
+            Welcome(log_id, former, node.core.epoch - 1, "http://former", (), release=__version__),
             *(TimeoutNow(epoch), CaughtUp(epoch), LeaderCheck(epoch, 1)),
         )
         [message] = random.choices(messages, (6, 6, 1, 1, 1, 1))

@@ -6,6 +6,7 @@ import asyncio
 from types import TracebackType
 from typing import Self
 
+from replog import __version__
 from replog.core.messages import (
     Acknowledgement,
     Batches,
@@ -97,7 +98,9 @@ class FakeMaster:
     ) -> LogReport:
         """Send the welcome, and return the secondary's report."""
         url = "http://127.0.0.1:1"
-        await self.send(Welcome(LogId(log_id), NodeId(node_id), Epoch(epoch), url, members))
+        await self.send(
+            Welcome(LogId(log_id), NodeId(node_id), Epoch(epoch), url, members, release=__version__)
+        )
         self.report = await self.expect(LogReport)
         return self.report
 

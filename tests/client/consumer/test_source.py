@@ -105,17 +105,17 @@ def lease_of(log):
     return LeasedConsumer(name="mailer", handled_id=0, lag=0, log=log)
 
 
-def test_lease_that_names_its_log_is_checked_without_a_request():
-    assert finish(new_source().check_lease(lease_of(LOG)), None) is None
+def test_lease_of_another_log_is_refused():
+    new_source().check_lease(lease_of(LOG))
     with pytest.raises(OtherLogError, match=f"the master holds the log 00000000, not {LOG}"):
-        step(new_source().check_lease(lease_of("00000000")))
+        new_source().check_lease(lease_of("00000000"))
 
 
 def check_secondary(first_log_id="first"):
-    """Start to check a lease of 1.13.0 at a secondary that reports another id than the source's."""
+    """Start to check the log of a secondary that reports another id than the source's."""
     source = new_source()
     source.retrier.nodes.first_log_id = "first"
-    checking = source.check_lease(lease_of(""))
+    checking = source.retrier.check_log(A, LOG)
     step(checking)
     status = {"role": "secondary", "status": "ok", "log_id": "0" * 32, "first_log_id": first_log_id}
     step(checking, NodeResponse(A, 200, {}, json.dumps(status).encode()))

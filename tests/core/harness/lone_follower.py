@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from replog import __version__
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.events import LinkId, RequestId
@@ -23,7 +24,9 @@ from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick
 from tests.core.harness.disk import Batch, chain, frame
 
 LINK = LinkId(1)
-WELCOME = Welcome(LogId("log"), NodeId("m"), Epoch(1), "http://m", ("http://m",))
+WELCOME = Welcome(
+    LogId("log"), NodeId("m"), Epoch(1), "http://m", ("http://m",), release=__version__
+)
 LOG = chain(GENESIS, 1, "a", "b", "c", "d")
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from replog import __version__
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.leader.single_voter.startup import SingleVoterOptions
@@ -40,11 +41,11 @@ def membership(voters: str, non_voters: str = "", *, number: int = 1) -> Members
 
 
 def hello(name: str, **fields) -> Hello:
-    return replace(Hello(FORMAT_VERSION, name, "log", 0, None, 0.0), **fields)
+    return replace(Hello(FORMAT_VERSION, name, "log", 0, None, 0.0, release=__version__), **fields)
 
 
 def welcome(name: str = "a", epoch: int = 1, **fields) -> Welcome:
-    return replace(Welcome("log", name, epoch, name, ()), **fields)
+    return replace(Welcome("log", name, epoch, name, (), release=__version__), **fields)
 
 
 class Effects(list):

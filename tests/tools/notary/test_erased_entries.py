@@ -193,7 +193,8 @@ def test_export_by_condition_names_the_erased_entries_that_may_have_matched(log,
 @pytest.mark.slow
 @pytest.mark.parametrize("version", RELEASE_COMMITS)
 def test_released_verifier_accepts_exports_from_before_and_after(log, tmp_path, version):
-    verifier = runpy.run_path(extract_previous_release(version) / "replog/notary/verify.py")
+    [script] = extract_previous_release(version).glob("replog/**/notary/verify.py")
+    verifier = runpy.run_path(script)
     assert export(log, tmp_path / "later").exit_code == 0
 
     for path, hidden in ((log.directory / "earlier", 0), (tmp_path / "later", 3)):

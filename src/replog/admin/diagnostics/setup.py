@@ -288,13 +288,12 @@ def _diagnose_self_checks(
     nodes: Sequence[_Inspection], reference: _Inspection
 ) -> Iterator[Diagnosis]:
     reported: set[object] = set()
-    reference_ids = {reference.member.node_id, None}  # A node of 1.13.0 names no peer.
     for node in nodes:
         if node.check_error is not None:
             text = f"its setup was not checked: {node.check_error}"
             yield Diagnosis(node.url, text, "fix that cause, and run this command again")
         for warning in node.warnings:
-            if warning.kind == "different-setting" and warning.peer_id not in reference_ids:
+            if warning.kind == "different-setting" and warning.peer_id != reference.member.node_id:
                 continue  # Each node compares itself with all others, but one comparison suffices.
             subject: object = (node.url, warning)
             if warning.kind == "different-tokens":  # Both nodes report the difference.

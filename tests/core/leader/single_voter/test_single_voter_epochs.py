@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from replog import __version__
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.effects import RefusalReason, Refused, Stored
@@ -301,7 +302,12 @@ def test_wiped_leader_remembers_every_follower_that_holds_another_log(emptied: i
     world.begin()
     world.run(200)
     voter, link = world.master.single_voter, LinkId(999)
-    voter.handle_hello(link, emptied - 1, Hello(1, NodeId("new"), None, Epoch(0), None, 0.0), [])
+    voter.handle_hello(
+        link,
+        emptied - 1,
+        Hello(1, NodeId("new"), None, Epoch(0), None, 0.0, release=__version__),
+        [],
+    )
     assert voter.foreign_log_reason.startswith(world.nodes[3 - emptied].name)
     assert voter.state.log_id is None
 
@@ -325,7 +331,15 @@ def test_follower_accepts_one_of_two_processes_on_copied_directories() -> None:
     refusals = []
     for link, leader in ((LinkId(1), "first"), (LinkId(2), "second"), (LinkId(3), "first")):
         secondary.step(ev.LinkOpened(link))
-        welcome = Welcome(LogId("log"), NodeId("m"), Epoch(2), "http://m", (), Incarnation(leader))
+        welcome = Welcome(
+            LogId("log"),
+            NodeId("m"),
+            Epoch(2),
+            "http://m",
+            (),
+            Incarnation(leader),
+            release=__version__,
+        )
         effects = secondary.step(ev.Received(link, welcome))
         refusals += [received for received in sent(effects) if isinstance(received, Refusal)]
         secondary.step(ev.EpochStored(Epoch(2)))
@@ -341,7 +355,9 @@ def test_restarted_leader_opens_an_epoch_above_those_of_its_earlier_runs() -> No
     node.start(min, incarnation=NO_INCARNATION)
     master = node.core
     master.step(ev.LinkOpened(LinkId(1), PeerIndex(0)))
-    hello = Hello(1, NodeId("s"), LogId("log"), Epoch(2), NodeId("m/earlier"), 0.0)
+    hello = Hello(
+        1, NodeId("s"), LogId("log"), Epoch(2), NodeId("m/earlier"), 0.0, release=__version__
+    )
     effects = master.step(ev.Received(LinkId(1), hello))
     assert do.StoreEpoch(Epoch(3), NodeId("m")) in effects
 

@@ -88,7 +88,7 @@ def test_charset_does_not_apply_to_protobuf(master):
 
 
 def test_event_that_was_stored_with_escapes_is_recognized_when_it_is_redelivered(master):
-    """Nodes of 1.13.0 ignore the charset, as this one does if none is named."""
+    """Nodes of 1.13.0 ignored the charset, and the keys that they stored still count."""
     headers = {"X-GitHub-Event": "push", "X-GitHub-Delivery": "1"}
     for content_type in ("application/json", "application/json; charset=iso-8859-1"):
         assert post(master, b'{"a":"\xfc"}', content_type, headers).status == 200
