@@ -14,10 +14,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # The tests of upgrades run earlier releases.
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
       - run: make check
       - run: make test
 
@@ -28,8 +28,8 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v6
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
       - run: make deb ARCH=amd64
       - run: make deb ARCH=arm64
       - run: .venv/bin/python -m pip wheel --no-deps --wheel-dir dist .
