@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import ast
 import re
+import runpy
+import shlex
 import shutil
 import signal
 import subprocess
+import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
+import httpx2
 import pytest
 
 from replog import Client
+from tests.client.manual import snippets_of
 from tests.project.source import ROOT
 from tests.support.cluster import MASTER, ProcessCluster, clean_environment
 from tests.support.joined_cluster import JoinedCluster
@@ -29,6 +35,7 @@ PROGRAMS = {
     "java": ("Orders.java", ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "Orders.java"]),
 }
 """The file name and the command of each program on the page, by language."""
+(APPENDER,) = snippets_of(TEXT)
 
 
 def save(directory: Path, languages: list[str]) -> None:
@@ -215,3 +222,113 @@ def test_javascript_sends_its_callers_headers_through_a_fixed_masters_secondary(
         )
         assert printed == b"412\n"
         assert [one.message for one in client.read(level="master")] == ["placed", "paid", "shipped"]
+
+
+def test_python_appender_has_the_syntax_of_3_8() -> None:
+    ast.parse(APPENDER, feature_version=(3, 8))
+
+
+def test_python_appender_appends_once_across_a_failover_and_raises_a_refusal(tmp_path) -> None:
+    (tmp_path / "appender.py").write_text(APPENDER)
+    ((ca_file, arguments),) = re.findall(r"^    CA_FILE=(\S+) python3 (.*)$", TEXT, re.MULTILINE)
+
+    def run(settings: dict[str, str]) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            [sys.executable, "-S", *shlex.split(arguments)],  # -S hides the installed packages.
+            cwd=tmp_path,
+            env=clean_environment(settings | {"CA_FILE": ca_file}),
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+            check=False,
+        )
+
+    with JoinedCluster(tmp_path) as cluster, cluster.client() as client:
+        login = cluster.create_token("orders", "append")
+        assert run(login).stdout == "1\n"
+        master = cluster.current_master()
+        master.end(signal.SIGKILL)
+        survivors = [url for url in cluster.urls if url != master.url]
+        login["REPLOG_URL"] = ",".join([master.url, *survivors])
+        assert run(login).stdout == "1\n"
+        assert "RefusedError: (401, " in run(login | {"REPLOG_TOKEN": ""}).stderr
+        assert [entry.message for entry in client.read(level="master")] == ["order 17 paid"]
+
+
+@pytest.fixture
+def load_append(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Callable]:
+    """Return a function that loads the page's `append` for the given URLs."""
+
+    def load(*urls: str) -> Callable:
+        monkeypatch.setenv("REPLOG_URL", ",".join(urls))
+        monkeypatch.delenv("REPLOG_TOKEN", raising=False)
+        monkeypatch.delenv("CA_FILE", raising=False)
+        path = tmp_path / "appender.py"
+        path.write_text(APPENDER)
+        return runpy.run_path(str(path))["append"]
+
+    return load
+
+
+class FailingProxy(BaseHTTPRequestHandler):
+    """Responds with the status in the path. /lost stores the append, and drops the response."""
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        _, fault, path = self.path.split("/", 2)
+        self.server.faults.append(fault)
+        if fault == "lost":
+            url = f"{self.server.node_url}/{path}"
+            headers = dict(self.headers)
+            httpx2.post(url, content=body, headers=headers, trust_env=False).raise_for_status()
+            return
+        self.send_response(int(fault))
+        self.send_header("Location", f"{self.server.node_url}/{path}")
+        self.send_header("Retry-After", "1")
+        self.end_headers()
+
+
+@contextmanager
+def failing_proxy(node_url: str) -> Iterator[tuple[str, list[str]]]:
+    """Yield the proxy's URL, and the list of the faults that it has caused."""
+    with QuietServer(("127.0.0.1", 0), FailingProxy) as server:
+        server.node_url = node_url
+        server.faults = []
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}", server.faults
+        finally:
+            server.shutdown()
+
+
+def test_python_appender_stores_once_after_a_lost_response(tmp_path, load_append) -> None:
+    with ProcessCluster(tmp_path, secondaries=1) as cluster, Client(cluster.urls) as client:
+        master_url, secondary_url = cluster.start_all().urls
+        with failing_proxy(master_url) as (proxy_url, faults):
+            planned = ["lost", "202", "408", "429", "503"]
+            append = load_append(*(f"{proxy_url}/{fault}" for fault in planned), secondary_url)
+            assert append("Käse bezahlt", key="käse-1", topic="orders") == 1
+            assert append("shipped", key="käse-2") == 2
+            assert faults == planned, "the second append starts at the node that worked"
+        stored = list(client.read(level="master"))
+        assert [entry.message for entry in stored] == ["Käse bezahlt", "shipped"]
+        assert stored[0].topic == "orders"
+
+
+@pytest.mark.parametrize("status", [302, 307, 422])
+def test_python_appender_raises_a_redirect_or_refusal_at_once(
+    load_append, failing_url: str, status: int
+) -> None:
+    with failing_proxy(failing_url) as (proxy_url, faults):
+        append = load_append(f"{proxy_url}/{status}")
+        with pytest.raises(Exception, match=str(status)) as raised:
+            append("order 17 paid", key="order-17-paid")
+    assert (raised.typename, raised.value.args[0]) == ("RefusedError", status)
+    assert faults == [str(status)]
+
+
+def test_python_appender_times_out_while_the_append_is_pending(load_append, failing_url) -> None:
+    with failing_proxy(failing_url) as (proxy_url, _):
+        append = load_append(f"{proxy_url}/202")
+        with pytest.raises(TimeoutError):
+            append("order 17 paid", key="order-17-paid", retry_for_s=0)
