@@ -1,16 +1,15 @@
 """The field indexes and filtered consumers that 1.13.0 stored under its own rules of a search."""
 
 import json
-import re
 from urllib.parse import urlencode
 
 import pytest
 
 from replog import OptionsChangedError, RequestError
 from tests.support.cluster import MASTER, S1, S2
+from tests.support.field_index import wait_for_field_index
 from tests.support.previous_release import MixedCluster
 from tests.support.tools import needs
-from tests.support.waiting import wait_until
 
 pytestmark = [needs("openssl"), pytest.mark.slow]
 
@@ -61,12 +60,6 @@ def search(cluster, node, condition):
     return [entry["id"] for entry in response.raise_for_status().json()]
 
 
-def has_index(cluster, node):
-    text = cluster.request(node, "GET", "/metrics").text
-    indexed, pending = map(float, re.findall(r"(?m)^replog_field_index_\w+ (.+)", text))
-    return indexed >= len(EVENTS) and pending == 0
-
-
 def test_upgraded_node_does_not_trust_the_old_index(tmp_path):
     def assert_rules(node):
         """Search before the node can have rebuilt its index, and again after it has."""
@@ -74,7 +67,7 @@ def test_upgraded_node_does_not_trust_the_old_index(tmp_path):
         expected = {condition: answers[column] for condition, answers in ANSWERS.items()}
         for _ in range(2):
             assert {text: search(cluster, node, text) for text in ANSWERS} == expected
-            wait_until(lambda: has_index(cluster, node), "indexed", explain=cluster.explain)
+            wait_for_field_index(cluster, node, len(EVENTS))
         return min(cluster.node[node].data.glob("index/*.fields.index")).read_bytes()
 
     with MixedCluster(tmp_path, previous=(MASTER, S1, S2), version=OLD_RULES) as cluster:

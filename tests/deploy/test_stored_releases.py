@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,6 +15,7 @@ from replog import Client, OptionsChangedError, OtherLogError, TrimmedError, Unk
 from replog.credentials.tokens import add_token
 from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, S1, ProcessCluster, call
+from tests.support.field_index import wait_for_field_index
 from tests.support.restored_log import restored_from
 from tests.support.variants import slow_except
 from tests.support.waiting import wait_until
@@ -46,15 +46,6 @@ to 4 with `orders` and `mail`, and entry 5, of the topic `users`, with only `ord
 OPTIONS = ("--take-over", "--write-concern", "1")
 
 CAUGHT_UP = "/readyz?caught_up=1"
-
-
-def wait_for_field_index(cluster: ProcessCluster, node: str) -> None:
-    def is_built() -> bool:
-        text = cluster.request(node, "GET", "/metrics").text
-        indexed, pending = map(float, re.findall(r"(?m)^replog_field_index_\w+ (.+)", text))
-        return indexed > 0 and pending == 0
-
-    wait_until(is_built, f"{node} has built its field index", explain=cluster.explain)
 
 
 def releases_with(name: str) -> list[str]:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from replog.client.consumer.source import ConsumerSource, resolve_start
-from replog.client.errors import OtherLogError
+from replog.client.errors import ClientError, OtherLogError
 from replog.client.reading.restored_logs import resolve_offset
 from replog.client.results import LeasedConsumer
 from replog.client.wire import ConsistencyRequirement, NodeResponse
@@ -115,7 +115,7 @@ def check_secondary(first_log_id="first"):
     """Start to check the log of a secondary that reports another id than the source's."""
     source = new_source()
     source.retrier.nodes.first_log_id = "first"
-    checking = source.retrier.check_log(A, LOG)
+    checking = source.retrier.check_log(A, LOG, ClientError("refused"))
     step(checking)
     status = {"role": "secondary", "status": "ok", "log_id": "0" * 32, "first_log_id": first_log_id}
     step(checking, NodeResponse(A, 200, {}, json.dumps(status).encode()))

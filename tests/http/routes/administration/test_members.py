@@ -128,9 +128,9 @@ def test_removal_returns_202_until_it_is_committed(master):
 
 def test_node_that_cannot_join_is_refused_with_the_reason(master, secondary, newcomer):
     assert "cannot reach a node" in refused(call_members(master, "POST", node="http://127.0.0.1:1"))
-    set_identity(newcomer, NEW, log_id=LogId("another"))
+    set_identity(newcomer, NEW, log_id=LogId("another"), first_log_id=LogId("another"))
     assert "already has a different log" in refused(call_members(master, "POST", node=newcomer.url))
-    set_identity(newcomer, B, log_id=None)
+    set_identity(newcomer, B, log_id=None, first_log_id=None)
     assert f"already a member, as {secondary.url}" in refused(
         call_members(master, "POST", node=newcomer.url)
     )
