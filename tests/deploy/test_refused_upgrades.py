@@ -1,5 +1,6 @@
 """A node that refuses the settings of 1.13.0 names the cure, and changes nothing on disk."""
 
+import json
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
@@ -8,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from replog import Client
 from replog.testing import free_ports
-from tests.support.cluster import clean_environment, responds
+from tests.support.cluster import call, clean_environment, responds
 from tests.support.launching import SOURCE
 from tests.support.prerequisites import NAMESPACES
 from tests.support.previous_release import extract_previous_release
@@ -48,9 +48,11 @@ class Site:
     def assert_continues(self, source: Path, *flags: str) -> None:
         """Run the node, append an entry, and assert that the log has all entries so far."""
         self._messages.append(f"entry {len(self._messages) + 1}")
-        with self._running(source, flags) as url, Client(url) as client:
-            client.append(self._messages[-1])
-            assert [entry.message for entry in client.read()] == self._messages
+        with self._running(source, flags) as url:  # The client would refuse a node of 1.13.0.
+            body = json.dumps({"message": self._messages[-1]})
+            call("POST", f"{url}/logs", body=body).raise_for_status()
+            entries = call("GET", f"{url}/logs").json()
+        assert [entry["message"] for entry in entries] == self._messages
 
     def refusal(self, *, prefix: Sequence[str] = ()) -> str:
         """Start this release, assert that it exits and changes no file, and return its error."""
