@@ -260,7 +260,7 @@ def load_append(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[...
     """Return a function that loads the page's `append` for the given URLs."""
 
     def load(*urls: str) -> Callable:
-        monkeypatch.setenv("REPLOG_URL", ",".join(urls))
+        monkeypatch.setenv("REPLOG_URL", ",".join(f"{url}/" for url in urls))
         monkeypatch.delenv("REPLOG_TOKEN", raising=False)
         monkeypatch.delenv("CA_FILE", raising=False)
         path = tmp_path / "appender.py"
