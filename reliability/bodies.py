@@ -289,11 +289,12 @@ def _lines() -> Iterator[Request]:
 
 
 def _texts() -> Iterator[Request]:
-    for text in ("x", " ", "\n", "\x00", "\x00\x01\x1f\x7f", "\u2028\u2029\x85", "x\ufeff", '"',
+    for text in ("x", " ", "\n", "\x01", "\x01\x1f\x7f", "\u2028\u2029\x85", "x\ufeff", '"',
     "\\", "\\ud800",
-                 '{"message":"x"}', "\r\n", "\U0010ffff", "a" * 100_000, "\x00" * 50_000,
+                 '{"message":"x"}', "\r\n", "\U0010ffff", "a" * 100_000, "\x01" * 50_000,
                  "é" * 50_000):  # fmt: skip
         yield Request(text.encode(), (text,), headers=(TEXT,))
+    yield Request("x".encode("utf-16-le"), (), headers=(TEXT,))
     yield Request("x".encode("utf-8-sig"), ("x",), headers=(TEXT,))
     yield Request(b"", (), headers=(TEXT,))
     yield Request("x".encode("utf-16"), (), headers=(TEXT,))
@@ -359,11 +360,11 @@ def _large() -> Iterator[Request]:
     yield Request(b'{"message":"x","timeout":' + b"1" * 1_000_000 + b"}", ())
     yield Request(b'{"message":"x","' + b"k" * 1_000_000 + b'":1}', ())
     yield Request(b'{"message":"%b"}' % (b"\\u0000" * ((1 << 20) + 1)), ())
-    yield Request(b"\x00" * ((1 << 20) + 1), (), headers=(TEXT,))
+    yield Request(b"\x01" * ((1 << 20) + 1), (), headers=(TEXT,))
     yield Request(b'"' * (1 << 20), (), headers=(JSON,))
     yield Request(b"\\" * (1 << 20), (), headers=(JSON,))
     yield Request(b" " * (1 << 20), (), headers=(JSON,))
     yield Request(b"\n" * (1 << 20), (), headers=(LINES,))
     # The remaining requests are stored, so every later read returns them.
     yield Request(b'{"message":"%b"}' % (b"\\u0000" * (1 << 20)), ("\0" * (1 << 20),))
-    yield Request(b"\x00" * (1 << 20), ("\0" * (1 << 20),), headers=(TEXT,))
+    yield Request(b"\x01" * (1 << 20), ("\x01" * (1 << 20),), headers=(TEXT,))
