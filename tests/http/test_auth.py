@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import httpx2
 import pytest
 
+from replog.core.effects import RefusalReason, Refused
 from replog.credentials.shared_tokens import SharedTokens
 from replog.credentials.tokens import Right, TokensFile
 from replog.http.app import create_app
@@ -211,6 +212,16 @@ async def test_limited_token_cannot_monitor_other_customers(secured):
     assert "beta" in (await secured.ask("admin", "GET", "/health")).text
     assert "beta" not in (await secured.ask(ACME, "GET", "/health")).text
     assert (await secured.ask(ACME, "GET", "/metrics")).status_code == 403
+
+
+async def test_full_disk_names_the_awaited_backup_unless_the_token_is_limited(secured, any_node):
+    health = replace(secured.node.health(), trim_paused="backup:nas", trim_paused_code="consumer")
+    secured.node.health = lambda: health
+    secured.node.refusal = Refused(RefusalReason.DISK_FULL, "the disk is full")
+    for name in (ACME, "admin"):
+        response = await any_node.ask(name, "POST", "/logs?topic=acme/a", {"message": "x"})
+        assert response.status_code == 507
+        assert ("backup:nas" in response.text) is (name == "admin")
 
 
 async def test_reasons_for_not_being_ready_need_a_token(secured):

@@ -1,10 +1,13 @@
 """A cluster whose disks all fill can restart, elect a master and trim, and then resumes."""
 
+import re
+import shlex
 from contextlib import ExitStack
 
 import pytest
 
 import replog
+from tests.cli.runner import invoke
 from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.patched import patch
@@ -148,6 +151,36 @@ def test_awaited_consumer_ends_the_outage_of_a_restarted_full_cluster(tmp_path):
         assert len(handled) > 50
         assert handled == list(range(1, len(handled) + 1))
         wait_until(lambda: append() == 200, "appends resume", explain=cluster.explain)
+
+
+def test_advice_for_a_retired_backup_ends_the_outage(tmp_path):
+    require(MOUNTS)
+    with (
+        small_disk(tmp_path / MASTER, size="2m"),
+        ProcessCluster(
+            tmp_path, secondaries=0, master_options=["--keep-bytes", "100KB"]
+        ) as cluster,
+    ):
+        patch(cluster.master, "small_segments", "no_minimum_age", "frequent_retention")
+        url = cluster.start_all().master.url
+        assert invoke("backup", tmp_path / "copy", "--track", "nas", "--url", url).exit_code == 0
+
+        def append():
+            return cluster.request(MASTER, "POST", "/logs", f'{{"message": "{MESSAGE}"}}')
+
+        def is_backup_named():
+            # Until the detail says "out of space", the first failed write blocks all other writes.
+            response = append()
+            return "out of space" in response.text and "backup:nas" in response.text
+
+        wait_until(is_backup_named, "the 507 names the backup", explain=cluster.explain)
+        findings = invoke("doctor", "--url", url).stdout
+        refusal = append()
+        assert refusal.status_code == 507
+        assert "keep_for" not in findings + refusal.text
+        command = re.search(r"replog (consumers delete .*)", findings)[1]
+        assert invoke(*shlex.split(command)).exit_code == 0
+        wait_until(lambda: append().status_code == 200, "appends resume", explain=cluster.explain)
 
 
 def test_node_that_starts_on_a_full_disk_serves_topics_that_it_has_not_indexed(tmp_path):

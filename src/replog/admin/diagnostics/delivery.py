@@ -13,7 +13,7 @@ from replog.admin.consumers.consumer_state import (
 )
 from replog.admin.consumers.failed_entries import describe_counts, describe_failed_entries
 from replog.admin.consumers.remedies import advise
-from replog.admin.diagnostics.diagnosis import EXAMPLES_PER_KIND, Diagnosis
+from replog.admin.diagnostics.diagnosis import EXAMPLES_PER_KIND, Diagnosis, offer_deletion
 from replog.admin.diagnostics.probing import (
     ProbedNode,
     fetch_first_recent_id,
@@ -90,11 +90,6 @@ def _is_backup(consumer: replog.Consumer) -> bool:
     return tracks_backup(consumer.name)
 
 
-def _offer_deletion(member: ProbedNode, name: str) -> str:
-    command = member.suggest("consumers", "delete", name)
-    return f"If it is no longer needed, make sure that no keep_for names it, and run: {command}"
-
-
 def _diagnose_backup(
     member: ProbedNode, consumer: replog.Consumer, first_recent_id: int | None
 ) -> Iterator[Diagnosis]:
@@ -114,7 +109,7 @@ def _diagnose_backup(
         text = f"{name} lacks {format_count(consumer.lag, 'entry')}, for over {DELAY_MAX}"
         advice = (
             "retention waits for the backup, so start it, or read the cause in its output. "
-            f"{_offer_deletion(member, name)}"
+            f"{offer_deletion(member, name)}"
         )
         yield Diagnosis(member.url, text, advice, kind="stale backups")
 
@@ -158,7 +153,7 @@ def _diagnose_stopped(member: ProbedNode, consumer: replog.Consumer) -> Diagnosi
     return Diagnosis(
         member.url,
         f"the consumer {consumer.name} is not running{since}, with {backlog}",
-        f"start the consumer. {_offer_deletion(member, consumer.name)}",
+        f"start the consumer. {offer_deletion(member, consumer.name)}",
         needs_no_action=True,
         kind="consumers that are not running",
     )

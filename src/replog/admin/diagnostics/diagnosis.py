@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
@@ -33,6 +34,9 @@ from replog.core.backup_names import BACKUP_CONSUMER_PREFIX
 from replog.core.recovery_flags import describe_marker
 
 EXAMPLES_PER_KIND = 3
+
+_AWAITED_BACKUP = re.compile(rf"waits for the consumer ({BACKUP_CONSUMER_PREFIX}\S+),")
+"""Finds the backup in the reason that `limit_log_start_to_consumers` gives for a pause."""
 
 PROXY_CA_ADVICE = (
     "a proxy has another CA than the nodes, so run this command with the nodes' own URLs and CA, "
@@ -625,14 +629,31 @@ def _diagnose_paused_retention(member: ProbedNode, reason: str) -> Diagnosis:
             "docs/operations/retention.md#when-an-entry-expires"
         )
         return Diagnosis(url, reason, advice, needs_no_action=True)
-    if code == "consumer":
-        advice = _backup_prefix_advice(member) or (
-            "start or repair that consumer or backup, which can run even on full disks. To give "
-            "up its unprocessed entries instead, remove the consumer or backup from keep_for on "
-            "all nodes. For a backup, also run `replog consumers delete backup:NAME`"
-        )
+    if code != "consumer":
+        return Diagnosis(url, text, "fix the cause; the node retries every few seconds")
+    if backup := _AWAITED_BACKUP.search(reason):
+        deletion = offer_deletion(member, backup[1])
+        advice = f"start or repair that backup, which can run even on full disks. {deletion}"
         return Diagnosis(url, text, advice)
-    return Diagnosis(url, text, "fix the cause; the node retries every few seconds")
+    advice = _backup_prefix_advice(member) or (
+        "start or repair that consumer or backup, which can run even on full disks. To give up its "
+        "unprocessed entries instead, remove the consumer or backup from keep_for on all nodes"
+    )
+    return Diagnosis(url, text, advice)
+
+
+def offer_deletion(member: ProbedNode, name: str) -> str:
+    """Return the steps that retire the consumer or backup `name`."""
+    command = member.suggest("consumers", "delete", name)
+    if name in _names_in_keep_for(member):  # Retention would wait for the deleted consumer.
+        steps = "remove it from keep_for on all nodes, restart them, and run"
+    else:
+        steps = "run"
+    return f"If it is no longer needed, {steps}: {command}"
+
+
+def _names_in_keep_for(member: ProbedNode) -> list[str]:
+    return member.health.settings.get("keep_for", "").split(",")
 
 
 def _backup_prefix_advice(member: ProbedNode) -> str | None:
@@ -643,7 +664,7 @@ def _backup_prefix_advice(member: ProbedNode) -> str | None:
         return None
     corrections = [
         f"{BACKUP_CONSUMER_PREFIX}{name} instead of {name}"
-        for name in member.health.settings.get("keep_for", "").split(",")
+        for name in _names_in_keep_for(member)
         if name not in existing and BACKUP_CONSUMER_PREFIX + name in existing
     ]
     if not corrections:
