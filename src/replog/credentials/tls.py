@@ -40,7 +40,7 @@ def trust_cluster_ca(path: str) -> None:
 def peer_context() -> ssl.SSLContext:
     """Return the context for connections to nodes.
 
-    It trusts the system's CAs (or SSL_CERT_FILE), those in REPLOG_CA, and the cluster's CA.
+    It trusts Python's default CAs (or SSL_CERT_FILE), those in REPLOG_CA, and the cluster's CA.
 
     Raises:
         OSError: a CA certificate cannot be loaded.

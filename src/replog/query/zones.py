@@ -1,6 +1,6 @@
 """The offsets of time zones, by their names.
 
-PURE, except that `zoneinfo` reads the system's table of zones. The console has a copy of the
+PURE, except that `zoneinfo` reads Python's table of zones. The console has a copy of the
 abbreviations in `zones.js`, which a test compares with this module.
 """
 
@@ -27,7 +27,7 @@ _FIXED_ZONES: Final = {
     for name, offset_s in OFFSETS_S.items()
 }
 _ABBREVIATIONS_WITH_SUMMER_TIME: Final = frozenset({"CET", "EET", "WET"})
-"""The system's table gives these a summer time, which they do not have after a clock."""
+"""The table of zones gives these a summer time, which they do not have after a clock."""
 
 AMBIGUOUS_ABBREVIATIONS: Final = frozenset(
     {"ADT", "AMT", "AST", "CST", "CT", "ECT", "ET", "GST", "IST", "MT", "PT", "SST"}
