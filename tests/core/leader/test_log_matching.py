@@ -26,7 +26,7 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.types import GENESIS, Position
-from tests.core.harness.disk import chain, frame
+from tests.core.harness.disk import chain, frame, make_batch
 from tests.core.harness.lone_node import LoneNode, hello, single_voter
 
 # --- links ------------------------------------------------------------------------------------
@@ -201,6 +201,18 @@ def test_follower_with_other_batches_is_adopted_truncated_or_refused(case, state
 def test_elected_leader_adopts_no_longer_log() -> None:
     node = LoneNode().boot().elect()
     assert node.report_longer_log("a").of(Truncate) == [Truncate(node.disk.head)]
+
+
+@pytest.mark.parametrize("messages", [(), ("extra",)])
+def test_truncation_causes_a_warning_only_if_it_removes_entries(messages) -> None:
+    node = LoneNode().boot().elect()
+    own = node.disk.head
+    longer = make_batch(own, own.epoch, *messages).head
+    node.report("a", longer)
+    effects = node.reply("a", ProbeResponse(own.last_id, own, longer))
+    assert effects.of(Truncate) == [Truncate(own)]
+    warnings = [line for line in effects.of(do.LogMessage) if "quarantine" in line.text]
+    assert len(warnings) == len(messages)
 
 
 def test_trim_as_the_first_batch_makes_a_longer_log_be_compared_again() -> None:
