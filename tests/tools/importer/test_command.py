@@ -529,8 +529,17 @@ def test_import_does_not_continue_after_a_loss_of_its_entries(promotable, tmp_pa
             client.append("other")
     assert "cannot continue" in importer.run(path, code=2 if others else 1)
     assert importer.stored() == events(0, 10)
-    importer.run("--abandon")
+    abandoned = importer.run("--abandon")
+    assert "it is unknown how many" in abandoned
+    assert "confirmed" not in abandoned
     importer.run(path, code=2)
+
+
+def test_abandoning_counts_the_records_that_a_promotion_has_kept(promotable, tmp_path):
+    importer = Importer(promotable.master.url, tmp_path)
+    importer.interrupt(importer.write("a", events(0, 45)), first_row=21)
+    promote(promotable)
+    assert "confirmed the first 20 of 45 records" in importer.run("--abandon")
 
 
 @pytest.mark.parametrize("is_lossy", [True, False])

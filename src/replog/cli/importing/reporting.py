@@ -68,11 +68,16 @@ def print_abandoned(abandoned: AbandonedImport) -> None:
     first, *other_files = abandoned.files
     others = f" and {format_count(len(other_files), 'other file')}" if other_files else ""
     in_doubt = abandoned.in_doubt
-    doubt = f", and the next {in_doubt} may have been stored too" if in_doubt else ""
-    print(
-        f"Abandoned the import of {first.name}{others}. The log confirmed the first "
-        f"{abandoned.confirmed} of {format_count(abandoned.total, 'record')}{doubt}."
-    )
+    total = format_count(abandoned.total, "record")
+    if abandoned.may_be_lost:
+        stored = (
+            "A restore or a take-over may have lost some of its entries, so it is unknown how many "
+            f"of its {total} the log has. Search the log to find the last one that it has."
+        )
+    else:
+        doubt = f", and the next {in_doubt} may have been stored too" if in_doubt else ""
+        stored = f"The log confirmed the first {abandoned.confirmed} of {total}{doubt}."
+    print(f"Abandoned the import of {first.name}{others}. {stored}")
 
 
 def _print_topics(preview: ImportPreview) -> None:

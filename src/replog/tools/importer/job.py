@@ -64,12 +64,17 @@ class ImportResult(NamedTuple):
 
 
 class AbandonedImport(NamedTuple):
-    """Of `total` records, the log has the first `confirmed`, and may have the next `in_doubt`."""
+    """Of `total` records, the log stored the first `confirmed`, and maybe the next `in_doubt`.
+
+    Attributes:
+        may_be_lost: a recovery may have lost any of those records since.
+    """
 
     files: list[KnownFile]
     total: int
     confirmed: int
     in_doubt: int
+    may_be_lost: bool
 
 
 class DeliveryError(ReplogError):
@@ -165,18 +170,18 @@ class ImportJob:
 
     def abandon(self) -> Iterator[AbandonedImport]:
         """Drop each unfinished import into the log, and then yield it."""
-        log = self._history.fetch()
+        log, states = self._open_states(creates_current=False)
         has_abandoned = False
-        for log_id in filter(self._has_state, log.last_ids):
-            with self._open_state(log_id) as state:
-                total = state.total()
-                remaining = state.remaining()
-                in_doubt = state.in_doubt()
-                files = state.staged_files()
-                state.finish()
+        for log_id, state in reversed(states.items()):
+            total = state.total()
+            remaining = state.remaining()
+            in_doubt = state.in_doubt()
+            files = state.staged_files()
+            may_be_lost = not _can_continue(state, log, is_current=log_id == log.log_id)
+            state.finish()
             if remaining:
                 has_abandoned = True
-                yield AbandonedImport(files, total, total - remaining, in_doubt)
+                yield AbandonedImport(files, total, total - remaining, in_doubt, may_be_lost)
         if not has_abandoned:
             self._fail_without_unfinished_import()
 
