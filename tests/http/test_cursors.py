@@ -2,12 +2,13 @@
 
 import asyncio
 import json
+import re
 from dataclasses import replace
 
 import pytest
 
 from replog import AsyncClient, Client, OtherLogError
-from replog.core.types import LogId
+from replog.core.types import EntryId, LogId
 from replog.node.monitoring.status import Role
 from tests.http.entries import append
 from tests.http.fake_node import HEALTH
@@ -122,10 +123,14 @@ def test_node_that_has_not_caught_up_refuses_no_cursor_for_good(secondary, kept)
     assert secondary.request("GET", f"/logs?from=9-{OTHER}").status == 409
 
 
-def refusal(node, cursor):
-    response = node.request("GET", f"/logs?from={cursor}")
+def advice(node, target, headers=None):
+    response = node.request("GET", target, headers=headers)
     assert response.status == 409
     return json.loads(response.body)
+
+
+def refusal(node, cursor):
+    return advice(node, f"/logs?from={cursor}")
 
 
 @pytest.mark.parametrize(("method", "target", "headers"), CURSOR_POSITIONS)
@@ -167,6 +172,72 @@ def test_take_over_lowers_the_limit_of_an_earlier_restore(node, origins):
     setattr(node.node, origins, {OTHER: 4})
     node.node.give_new_log_id(NEW_LOG_ID, 2)
     assert refusal(node, f"5-{OTHER}")["resume"].startswith("3-")
+
+
+@pytest.mark.parametrize(
+    ("target", "resume"),
+    [
+        (f"/logs?from=2&min_id=5-{OWN}", f"2-{OWN}"),
+        (f"/logs?from=2-{OWN}&min_id=5-{OWN}", f"2-{OWN}"),
+        (f"/logs?from=2-{NEW}&limit=0&min_id=5-{OWN}", f"2-{OWN}"),
+        (f"/logs?from=5&min_id=5-{OWN}", f"4-{OWN}"),
+        (f"/logs?min_id=5-{OWN}&from=5-{OTHER}", f"3-{OTHER}"),
+        (f"/logs?from=6-{OWN}&last=2&min_id=1", f"4-{OWN}"),
+        (f"/logs/counts?from=6-{OWN}&min_id=1", f"4-{OWN}"),
+        (f"/logs/2?min_id=5-{OWN}", f"2-{NEW}"),
+        (f"/logs/5-{OWN}", f"4-{NEW}"),
+    ],
+)
+def test_resume_is_neither_beyond_the_start_nor_beyond_a_lost_entry(master, target, resume):
+    append(master, *"abcde")
+    master.node.kept_origins = {OTHER: 2}
+    master.node.give_new_log_id(NEW_LOG_ID, 3)
+    assert advice(master, target)["resume"] == resume
+
+
+@pytest.mark.parametrize("query", ["", f"&from=1-{NEW}"])
+def test_request_that_only_checks_a_checkpoint_is_told_the_last_shared_entry(master, query):
+    append(master, *"abcde")
+    master.node.give_new_log_id(NEW_LOG_ID, 3)
+    assert advice(master, f"/logs?limit=0&min_id=5-{OWN}{query}")["resume"] == f"4-{OWN}"
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        "/logs?limit=2",
+        "/logs?since=2026-01-01T00:00:00Z",
+        "/logs?from=2&last=1",
+        "/logs/counts?from=5",
+    ],
+)
+def test_read_that_cannot_continue_at_an_id_is_told_no_position(master, target):
+    append(master, *"abcde")
+    master.node.give_new_log_id(NEW_LOG_ID, 3)
+    problem = advice(master, f"{target}&min_id=5-{OWN}")
+    assert (problem["shared"], problem.get("resume")) == (3, None)
+
+
+def test_stream_of_an_unknown_log_is_told_the_event_id_before_the_first_entry(master):
+    detail = advice(master, "/logs/stream", {"Last-Event-ID": f"4-{OTHER}"})["detail"]
+    assert re.findall(rf"\d+-{OWN}", detail) == [f"0-{OWN}"]
+
+
+@pytest.mark.parametrize(("event_id", "status"), [(f"2-{OWN}", 200), ("2", 409)])
+def test_only_an_event_id_that_names_its_log_overrides_a_refused_from(master, event_id, status):
+    append(master, *"abc")
+    headers = {"Last-Event-ID": event_id}
+    assert master.request("HEAD", f"/logs/stream?from=2-{OTHER}", headers=headers).status == status
+
+
+def test_stream_behind_a_trim_is_told_the_event_id_before_the_log_start(master):
+    append(master, *"abcde")
+    master.node.first_id = EntryId(4)
+    refused = master.request("GET", "/logs/stream", headers={"Last-Event-ID": f"1-{OWN}"})
+    problem = json.loads(refused.body)
+    assert (refused.status, problem["first"]) == (410, 4)
+    with Stream(master.port, headers={"Last-Event-ID": problem["resume"]}) as stream:
+        assert stream.ids(2) == [4, 5]
 
 
 def test_stream_ends_without_an_entry_when_the_log_gets_a_new_id(node):
@@ -303,8 +374,9 @@ def test_error_names_the_cursor_at_which_to_resume(node):
             assert next(start(caught.value.resume)).id == 4
 
 
+@pytest.mark.parametrize("position", [{"from_": f"5-{OWN}"}, {"min_id": f"{4:015}-{OWN}"}])
 def test_client_does_not_take_a_refused_cursor_to_a_node_that_missed_the_take_over(
-    master, secondary
+    master, secondary, position
 ):
     for node in (master, secondary):
         append(node, *"abcde")
@@ -312,7 +384,7 @@ def test_client_does_not_take_a_refused_cursor_to_a_node_that_missed_the_take_ov
     with Client([master.url, secondary.url]) as client:
         client.calls.retrier.nodes.record_read_success(master.url)
         with pytest.raises(OtherLogError):
-            next(client.read(f"5-{OWN}"))
+            next(client.read(**position))
 
 
 def test_read_does_not_continue_in_a_restored_log(node):
