@@ -104,11 +104,11 @@ def test_kept_cursor_is_answered_with_a_cursor_of_this_log(node):
     assert node.request("GET", f"/logs?from=2-{OTHER}&min_id=1-00000000").status == 409
 
 
-def test_conditional_append_accepts_a_kept_cursor_up_to_the_restore_point(master):
+def test_conditional_append_accepts_a_kept_log_id_up_to_the_restore_point(master):
     append(master, "restored")
     master.node.kept_origins = {OTHER: 1}
     statuses = [
-        master.request("POST", f"/logs?expect={last_id}-{OTHER}", b'{"message":"new"}').status
+        master.request("POST", f"/logs?expect={last_id:015}-{OTHER}", b'{"message":"new"}').status
         for last_id in (1, 2)
     ]
     assert statuses == [200, 409]
@@ -253,25 +253,25 @@ def test_condition_on_a_lost_entry_is_refused_before_the_new_id_is_stored(master
     append(master, "a")
     master.node.is_loss_unstored = True
     statuses = [
-        master.request("POST", f"/logs?expect={last_id}-{OWN}", b'{"message":"new"}').status
+        master.request("POST", f"/logs?expect={last_id:015}-{OWN}", b'{"message":"new"}').status
         for last_id in (2, 1)
     ]
     assert statuses == [409, 200]
 
 
 @pytest.mark.parametrize("location", ["query", "header"])
-def test_conditional_append_accepts_a_cursor_of_this_log(master, location):
+def test_conditional_append_accepts_a_checkpoint_of_this_log(master, location):
     append(master, "a")
 
-    def send(cursor):
-        query = f"?expect={cursor}" if location == "query" else ""
-        headers = {"If-Match": f'"{cursor}"'} if location == "header" else {}
+    def send(checkpoint):
+        query = f"?expect={checkpoint}" if location == "query" else ""
+        headers = {"If-Match": f'"{checkpoint}"'} if location == "header" else {}
         return master.request("POST", f"/logs{query}", b'{"message":"b"}', headers)
 
-    assert send(f"1-{OTHER}").status == 409
+    assert send(f"{1:015}-{OTHER}").status == 409
     assert len(master.node.lines) == 1
-    assert send(f"1-{OWN}").status == 200
-    assert send(f"1-{OWN}").status == 412
+    assert send(f"{1:015}-{OWN}").status == 200
+    assert send(f"{1:015}-{OWN}").status == 412
 
 
 def test_acks_query_accepts_a_cursor(master):

@@ -5,6 +5,7 @@ request         parses an append: it decodes the body, then validates the result
 decoding        turns a body into fields, with a fast and a strict JSON reader
 validation      checks the fields, and builds an `AppendRequest`
 options         the write concern, timeout, idempotency key, condition and topic
+checkpoints     accepts a checkpoint as a condition, and refuses a cursor
 rate_limit      limits the bytes per minute of each token with a topic prefix
 schemas         describes the body in the OpenAPI document
 forwarding      sends an append to the master, and retries it with an idempotency key
