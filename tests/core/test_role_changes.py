@@ -5,7 +5,7 @@ import pytest
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.messages import CaughtUp, Heartbeat
-from tests.core.harness.lone_node import LoneNode, membership, welcome
+from tests.core.harness.lone_node import LoneNode, changed_to, membership, welcome
 
 
 def lead_again_alone(node):
@@ -51,7 +51,7 @@ def test_only_voter_does_not_recover_a_tail_that_it_has_regained(is_elected):
     else:
         node.follow().receive("a", CaughtUp(1))
         node.ask_for_vote("b", 2)
-    node.deliver(ev.MembersChanged(membership("b", "ac", number=2)))
+    node.deliver(changed_to(membership("b", "ac", number=2)))
     lead_again_alone(node)
     assert node.core.leader.is_serving
 

@@ -15,7 +15,6 @@ from replog.core.errors import (
     StorageError,
     SyncFailedError,
 )
-from replog.core.membership import Members
 from replog.core.types import EntryId, Epoch, LogId, NodeId
 from replog.node.disk.directory import open_directory
 from replog.node.monitoring.status import Role
@@ -23,6 +22,7 @@ from replog.node.startup.restore_from_peers import RestoreError, restore
 from replog.storage.files import PosixFilesystem
 from replog.storage.format.trailers import TrailerFields
 from tests.simulator.disk import SimFilesystem
+from tests.storage.logs import append_durably, list_of_nodes
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import Nodes, until
 
@@ -101,7 +101,7 @@ def test_node_remembers_the_latest_membership_unless_it_was_uncommitted(
     directory.log.set_log_id(LogId("log"))
     heads = []
     for number in (3, 4):
-        members = Members(number, ())
+        members = list_of_nodes(number, f"node-{number}")
         directory.log.append(
             (),
             epoch=Epoch(1),
@@ -110,14 +110,30 @@ def test_node_remembers_the_latest_membership_unless_it_was_uncommitted(
             fields=TrailerFields(members=members),
         )
         heads.append(directory.log.sync())
-        directory.persist_membership_version()
-    assert directory.state.membership_number == 4
+        directory.store_member_change_number()
+    assert directory.state.member_change_number == 4
     directory.log.truncate(heads[0])
     directory.update_state(is_loss_unsettled=lost_end)
-    directory.persist_membership_version()
+    directory.store_member_change_number()
     directory.close()
     again = open_directory(disk, path, role=Role.SECONDARY, take_over=False)
-    assert again.state.membership_number == known
+    assert again.state.member_change_number == known
+
+
+@pytest.mark.parametrize(("kept_records", "known"), [(3, 1), (2, 3)], ids=["intact", "lost"])
+def test_stored_number_of_a_repeated_membership_is_lowered_only_if_the_log_has_that_record(
+    tmp_path, kept_records, known
+):
+    """2.0.0 stored the number of every record, so a lost one may have been a change."""
+    disk, path = PosixFilesystem(), str(tmp_path)
+    directory = open_directory(disk, path, role=Role.SECONDARY, take_over=False)
+    directory.update_state(log_id=LogId("log"), member_change_number=3)
+    directory.log.set_log_id(LogId("log"))
+    for number in range(1, kept_records + 1):
+        append_durably(directory.log, members=list_of_nodes(number))
+    directory.close()
+    again = open_directory(disk, path, role=Role.SECONDARY, take_over=False)
+    assert again.state.member_change_number == known
 
 
 def test_epoch_whose_sync_failed_is_made_durable_by_the_next_start():
@@ -215,7 +231,7 @@ def test_lost_tail_is_recorded_only_if_the_node_may_have_counted_for_a_commit(tm
         enables_failover=True,
         epoch=Epoch(1),
         epoch_owner=directory.state.node_id if past == "master" else NodeId("another/1"),
-        membership_number=1 if past == "voter" else 0,
+        member_change_number=1 if past == "voter" else 0,
     )
     directory.log.set_log_id(log_id)
     directory.log.append((), epoch=Epoch(1), committed_id=EntryId(0), time_ms=1)

@@ -39,6 +39,7 @@ from replog.node.disk.disk_jobs import DiskJobs, ProbeDisk
 from replog.node.disk.disk_worker import INLINE_WRITE_BYTES_MAX, DiskWorker
 from replog.node.monitoring.status import Role
 from replog.storage.repair.repairer import Repairer
+from tests.storage.logs import list_of_nodes
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S
@@ -414,10 +415,10 @@ async def test_membership_change_is_reported_before_its_job_completes(bench):
     bench.writer.submit(Persist(EntryId(4), (), Epoch(2), EntryId(3)))
     stored = [MembersChanged, Written, Persisted, Written, Persisted]
     await until(lambda: kinds(bench.events) == stored, "both are stored")
-    assert bench.events[0] == MembersChanged(one)
+    assert bench.events[0] == MembersChanged(one, 1)
     bench.events.clear()
     bench.writer.submit(TruncateLog(before))
-    expected = [MembersChanged(None), LogTruncated(before, ANY)]
+    expected = [MembersChanged(None, 0), LogTruncated(before, ANY)]
     await until(lambda: bench.events == expected, "both batches are truncated")
 
 
@@ -425,15 +426,15 @@ async def test_truncated_membership_is_forgotten(bench):
     """It was never committed, so it must not keep the node from voting after a lost tail."""
     bench.directory.update_state(is_loss_unsettled=False)
     for number in (1, 2):
-        members = Members(number, ())
+        members = list_of_nodes(number, f"node-{number}")
         bench.writer.submit(Persist(EntryId(4), (), Epoch(1), EntryId(3), members=members))
-    await until(lambda: bench.directory.state.membership_number == 2, "both are stored")
+    await until(lambda: bench.directory.state.member_change_number == 2, "both are stored")
     [first, _] = [event.head for event in bench.events if isinstance(event, Persisted)]
     bench.writer.submit(TruncateLog(first))
     await until(
         lambda: bench.events[-1] == LogTruncated(first, ANY), "the second batch is truncated"
     )
-    assert bench.directory.state.membership_number == 1
+    assert bench.directory.state.member_change_number == 1
 
 
 def test_writer_thread_exits_quietly_when_the_disk_resumes_after_shutdown(tmp_path):

@@ -85,7 +85,9 @@ async def test_restart_loads_what_each_disk_effect_has_stored(drive, role, has_f
 
     # Without failover, a membership record holds only the log start.
     voters = tuple(Member(name, name, name, has_vote=True) for name in (own_id, "b", "c"))
-    old, new = (Members(n, voters, 1) if has_failover else Members(0, (), n) for n in (4, 5))
+    old, new = (
+        Members(n, voters[: n - 2], 1) if has_failover else Members(0, (), n) for n in (4, 5)
+    )
     consumers = {"mailer": ConsumerState(handled_id=0, holder="host")}
     persist = Persist(1, (b'"entry 1"',), 1, 0, consumers=consumers)
     await check.append(persist, events.ConsumersChanged(consumers), consumers=consumers)
@@ -93,9 +95,11 @@ async def test_restart_loads_what_each_disk_effect_has_stored(drive, role, has_f
         persist = Persist(last_id + 1, (b'"entry %d"' % (last_id + 1),), 1, last_id)
         await check.append(persist, committed_id=last_id, visible_id=last_id)
     for members in (old, new):
-        stored = {"members": members, "max_membership_number": members.sequence_number}
+        stored = {"members": members, "member_change_number": members.sequence_number}
         persist = Persist(4, (), 1, 2, members=members)
-        await check.append(persist, events.MembersChanged(members), **stored)
+        await check.append(
+            persist, events.MembersChanged(members, members.sequence_number), **stored
+        )
 
     for epoch, vote in ((2, ""), (2, "b/1"), (3, f"{own_id}/1"), (3, "c/1")):
         stored = {"epoch": epoch, "epoch_owner": vote}
@@ -109,7 +113,7 @@ async def test_restart_loads_what_each_disk_effect_has_stored(drive, role, has_f
 
     # The membership's number stays, because the log may have lost its tail.
     head = check.frames[-2].head
-    truncated = events.MembersChanged(old), events.LogTruncated(head, ANY)
+    truncated = events.MembersChanged(old, old.sequence_number), events.LogTruncated(head, ANY)
     await check.perform(TruncateLog(head), *truncated, head=head, members=old)
     stored = {"epoch": 5, "epoch_owner": "b/1", "has_lost_tail": has_failover}
     await check.perform(StoreEpoch(5, "b/1"), events.EpochStored(5), **stored)

@@ -22,6 +22,7 @@ from replog.core.types import Head
 from tests.simulator.disk import SimFilesystem
 from tests.simulator.freshness import FreshnessChecker
 from tests.simulator.idempotency import IdempotencyChecker
+from tests.simulator.member_changes import MemberChanges
 from tests.simulator.node_record import NodeRecord, Promises
 from tests.simulator.payloads import COMMON_PAYLOADS, CommonPayloadChecker
 from tests.simulator.reader import (
@@ -82,6 +83,7 @@ class Checker:
     lost_oldest_id: int = 0
     log_id: str | None = None
     keys: IdempotencyChecker = field(init=False)
+    member_changes: MemberChanges = field(default_factory=MemberChanges)
     freshness: FreshnessChecker = field(default_factory=FreshnessChecker)
     common_payloads: CommonPayloadChecker = field(default_factory=CommonPayloadChecker)
 

@@ -17,13 +17,13 @@ class Promises:
 
     Attributes:
         votes: The candidate of its first vote in each epoch.
-        membership_number: The latest membership in the log that it last reported to a leader.
+        change_number: The latest change of the members in the log that it last reported.
         has_lost_tail: Whether it has truncated committed entries, and not yet caught up.
     """
 
     epoch: int = 0
     votes: dict[int, str] = field(default_factory=dict)
-    membership_number: int = 0
+    change_number: int = 0
     has_lost_tail: bool = False
 
 

@@ -128,7 +128,7 @@ def _help_voters(world: World) -> None:
         restart_as_master(world, survivor, takes_over=True, accepts_loss=False)
     elif len(intact) < quorum and not is_unanimity_possible:
         world.count("operator: lost tails")
-        # Voters that have lost the latest membership cannot vote, even for --accept-loss.
+        # Voters that have lost a change of the members cannot vote, even for --accept-loss.
         takes_over = survivor not in able or len(able) < quorum
         seed_urls = survivor.seed_urls
         survivor.seed_urls += tuple(node.url for node in moved if node is not survivor)
@@ -187,10 +187,10 @@ def _stored_voters(node: SimNode) -> frozenset[str]:
 
 
 def _knows_voters(node: SimNode) -> bool:
-    """Whether a node still has the latest membership that it ever stored."""
+    """Whether a node still has the latest change of the members that it ever stored."""
     members, state = node.directory.log.members, node.directory.state
     number = members.sequence_number if members else 0
-    return not state.is_loss_unsettled or number >= state.membership_number
+    return not state.is_loss_unsettled or number >= state.member_change_number
 
 
 def _restart_with_seeds(world: World, node: SimNode, urls: list[str]) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from functools import cache
 from itertools import combinations_with_replacement, product
@@ -95,6 +96,7 @@ def restart(case: Case) -> World:
     profile = replace(quiet_profile(has_failover=case.mode == "failover"), is_capped=False)
     world = World(FastRandom(1), profile)
     world.checker.batches.update(before.checker.batches)
+    world.checker.member_changes = deepcopy(before.checker.member_changes)
     for index, node in enumerate(world.nodes):
         node.disk.replace(durable_copy(before.nodes[index].disk.root))
         world.checker.check_disk(node.name)

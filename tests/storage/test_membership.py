@@ -209,6 +209,55 @@ def test_repair_restores_a_damaged_membership():
     assert (again.members, again.head) == (THREE, log.head)
 
 
+def log_with_memberships(voters):
+    """Return a log with one membership for each word, whose letters name the voters."""
+    disk, log = new_log()
+    for number, names in enumerate(voters.split(), 1):
+        append_durably(log, members=list_of_nodes(number, *names))
+    return disk, log
+
+
+@pytest.mark.parametrize(
+    ("voters", "change_number"),
+    [("", 0), ("abc", 1), ("abc abc abc", 1), ("abc abc ab ab", 3), ("abc abcd abc abc", 3)],
+)
+def test_latest_change_of_the_members_is_known_after_appending_copying_and_opening(
+    voters, change_number
+):
+    disk, log = log_with_memberships(voters)
+    assert log.member_change_number == change_number
+    for size_max in (1, 100_000) if voters else ():
+        _, copy = new_log()
+        copy.append_batches(stream(log, size_max=size_max))
+        assert copy.member_change_number == change_number
+    log.close()
+    assert open_log(disk_with(everything(disk))).member_change_number == change_number
+
+
+def test_truncation_returns_to_the_earlier_change_of_the_members():
+    _, log = log_with_memberships("abc abc")
+    head = log.head
+    append_durably(log, members=list_of_nodes(3, "a", "b"))
+    log.truncate(head)
+    assert log.member_change_number == 1
+
+
+def test_header_of_the_last_segment_counts_as_a_change_only_after_opening():
+    disk, log = log_with_memberships("abc abc")
+    for text in "abcd":
+        append_durably(log, text * 300)
+    append_durably(log, members=list_of_nodes(3, *"abc"))
+    assert log.member_change_number == 1
+    log.close()
+    assert open_log(disk_with(everything(disk))).member_change_number == 2
+
+
+def test_membership_after_a_skipped_number_counts_as_a_change():
+    _, log = log_with_memberships("abc")
+    append_durably(log, members=list_of_nodes(4, *"abc"))
+    assert log.member_change_number == 4
+
+
 FIRST_READERS = """
 import os, sys, threading
 from replog.storage.format.lines import parse_header

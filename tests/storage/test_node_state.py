@@ -227,7 +227,7 @@ def test_node_state_keeps_the_keys_that_older_versions_wrote(json_path):
         node_id=NodeId("a"),
         accepted_loss=Position(Epoch(3), EntryId(42)),
         applied_flags=("take-over",),
-        membership_number=5,
+        member_change_number=5,
         trim_point=TrimPoint(EntryId(7), Epoch(2), "ab"),
     )
     store_node_state(DISK, str(json_path), state)
@@ -328,7 +328,7 @@ STATES = st.builds(
     epoch_owner=st.none() | NAMES.map(NodeId),
     members=st.lists(NAMES, max_size=4).map(tuple),
     has_failover=st.booleans(),
-    membership_number=st.integers(0, 2**53),
+    member_change_number=st.integers(0, 2**53),
 )
 
 
@@ -339,7 +339,7 @@ def test_random_node_states_and_marks_round_trip(tmp_path_factory, state, digest
     path.write_bytes(module._encode(state))
     assert load(path) == state
     assert json.loads(path.read_text())["node_id"] == state.node_id
-    id_ = EntryId(state.membership_number)
+    id_ = EntryId(state.member_change_number)
     mark = DurableMark(Head(state.epoch, id_, digest), EntryId(number), number)
     line = module._durable_line(mark, 17, id_)
     assert len(line) == BLOCK_BYTES

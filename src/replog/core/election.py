@@ -176,11 +176,12 @@ class Election:
         vote = self._vote_response(epoch, is_pre_vote=request.is_pre_vote, is_granted=is_granted)
         if not request.is_pre_vote or not (is_up_to_date or self._node.has_live_leader):
             name = f"{node_id_from_owner(candidate)} in epoch {epoch}"
-            reason = (
-                "already voted for another candidate"
-                if is_up_to_date
-                else "its log is behind this node's"
-            )
+            if is_up_to_date:
+                reason = "already voted for another candidate"
+            elif self._node.can_vote:
+                reason = "its log is behind this node's"
+            else:
+                reason = "this node may lack a change of the members"
             text = (
                 f"voted for {name}"
                 if is_granted

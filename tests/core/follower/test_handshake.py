@@ -22,7 +22,7 @@ from replog.core.messages import (
 )
 from replog.core.types import GENESIS, Position
 from tests.core.harness.disk import chain, frame
-from tests.core.harness.lone_node import LoneNode, membership, welcome
+from tests.core.harness.lone_node import LoneNode, changed_to, membership, welcome
 
 LOG = chain(GENESIS, 1, "one", "two", "three", "four")
 LOST_TAIL = do.StoreTailLoss(is_resolved=False)
@@ -193,7 +193,7 @@ def probing(*, uses_elections=True, epoch=2, committed=1, is_damaged=False) -> L
     """Return a follower with four entries, whose log `c` is comparing with its own."""
     node = LoneNode("", log=LOG[:], committed=committed).boot()
     if uses_elections:
-        node.deliver(ev.MembersChanged(membership("abc")))
+        node.deliver(changed_to(membership("abc")))
     if is_damaged:
         node.find_damage(3, 3)
     node.greet(welcome("c", epoch))

@@ -40,6 +40,11 @@ def membership(voters: str, non_voters: str = "", *, number: int = 1) -> Members
     return Members(number, tuple(Member(name, name, name, name in voters) for name in names))
 
 
+def changed_to(members: Members | None) -> ev.MembersChanged:
+    """Return the event for a stored record that changes the members."""
+    return ev.MembersChanged(members, members.sequence_number if members else 0)
+
+
 def hello(name: str, **fields) -> Hello:
     return replace(Hello(FORMAT_VERSION, name, "log", 0, None, 0.0, release=__version__), **fields)
 

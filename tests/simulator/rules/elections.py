@@ -192,7 +192,7 @@ class ElectionRules:
     @property
     def _may_vote(self) -> bool:
         process = self._process
-        lacks_membership = process.membership_number < process.highest_membership
+        lacks_membership = process.membership_number < process.highest_change
         has_lost_voters = process.has_lost_tail and lacks_membership and not process.accepts_loss
         has_missed_take_over = process.epoch - process.head.epoch >= TAKE_OVER_EPOCH_STEP
         return not (has_lost_voters or (has_missed_take_over and process.has_had_voters))

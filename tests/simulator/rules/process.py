@@ -65,6 +65,8 @@ class ObservedProcess:
         epoch, vote: The latest ones that it has asked its disk to store.
         known_commit_id: The highest commit index that it has stored as a follower, unless a loss
             has lowered it.
+        change_number: The number of the record that last changed the nodes of its membership.
+        highest_change: The highest such number that its storage has reported, or a later one.
         peers: The node at the other end of each open link that this process dialled.
         leader_link: The link whose `Welcome` it accepted last, while that link is open.
         match_id: The last id that it has matched with the leader's log on that link, if any.
@@ -83,8 +85,8 @@ class ObservedProcess:
         self.checker, self.trusts_disks = node.world.checker, node.world.profile.is_capped
         self.takes_over = directory.should_apply_one_time_flag("take-over")
         self.accepts_loss = directory.should_apply_one_time_flag("accept-loss")
-        self.head, self.highest_membership = log.last_valid_head, state.membership_number
-        self._set_members(log.latest_membership_record)
+        self.head, self.highest_change = log.last_valid_head, state.member_change_number
+        self._set_members(log.latest_membership_record, log.member_change_number)
         self.epoch, self.vote = max(state.epoch, self.head.epoch), state.epoch_owner
         self.log_id, self.member_urls = state.log_id, state.members
         self.known_commit_id = log.known_committed
@@ -104,7 +106,7 @@ class ObservedProcess:
 
     @property
     def has_had_voters(self) -> bool:
-        return self.highest_membership > 0
+        return self.highest_change > 0
 
     @property
     def recency(self) -> LogRecency:
@@ -147,8 +149,8 @@ class ObservedProcess:
                 if damage != self.damage and version >= self._damage_version:
                     self.match_id = None
                 self._observe_damage(damage, head, version)
-            case MembersChanged(members):
-                self._set_members(members)
+            case MembersChanged(members, change_number):
+                self._set_members(members, change_number)
             case LinkClosed(link):
                 self._forget(link)
 
@@ -179,10 +181,14 @@ class ObservedProcess:
                 self.match_id = max(self.match_id or 0, after.last_id)
                 self.accepts_loss = False
 
-    def _set_members(self, members: Members | None) -> None:
+    def _set_members(self, members: Members | None, change_number: int) -> None:
         self.members, self.voters = members, members.voters if members else frozenset()
         self.membership_number = members.sequence_number if members else 0
-        self.highest_membership = max(self.highest_membership, self.membership_number)
+        self.change_number = self.checker.member_changes.number_of(members)
+        rule = "the storage reports no change of the members as a repeat"
+        is_right = self.change_number <= change_number <= self.membership_number
+        self.require(is_right, rule, members, change_number)
+        self.highest_change = max(self.highest_change, change_number)
 
     def _observe_damage(self, damage: tuple[Damage, ...], head: Head, version: int) -> None:
         if version < self._damage_version:
@@ -212,8 +218,10 @@ class ObservedProcess:
                     self.match_id = message.head.last_id
             case CloseLink(link):
                 self._forget(link)
-            case Persist():
+            case Persist(members=members):
                 self.is_writing = True
+                if members is not None:
+                    self.checker.member_changes.record(members, previous=self.members)
             case PersistBatches() if not self.node.is_leading:
                 self.is_writing = True
             case TruncateLog():

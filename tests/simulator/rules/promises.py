@@ -58,10 +58,10 @@ class PromiseRules:
     def _check_restart(self) -> None:
         process, promises = self._process, self._promises
         knows_epoch = process.epoch >= promises.epoch
-        knows_membership = process.highest_membership >= promises.membership_number
+        knows_membership = process.highest_change >= promises.change_number
         promises.has_lost_tail &= not process.accepts_loss
         knows_loss = process.has_lost_tail or not promises.has_lost_tail
-        rule = "a restarted node knows its epoch, its latest membership number and its lost tail"
+        rule = "a restarted node knows its epoch, its latest change of members and its lost tail"
         self._require(knows_epoch and knows_membership and knows_loss, rule, promises)
 
     def observe(self, event: Event | None) -> None:
@@ -75,7 +75,7 @@ class PromiseRules:
                 self._require(self._stored_state["is_loss_unsettled"], rule, head)
                 self._promises.has_lost_tail = True
             case LogTruncated() if not self._process.has_lost_tail:
-                self._promise_membership_number()
+                self._promise_change_number()
 
     def check(self, effect: Effect, event: Event | None, *, is_leader: bool) -> None:
         process = self._process
@@ -142,7 +142,7 @@ class PromiseRules:
             self._require(not is_unreadable, rule, process.damage)
         if not process.has_lost_tail:
             # An uncommitted membership may be removed. `LogTruncated` renews the promise.
-            self._promises.membership_number = 0
+            self._promises.change_number = 0
 
     def _removes_committed_entries(self, to: Head) -> bool:
         """Whether truncating would cost a follower entries that may have counted for a commit."""
@@ -215,14 +215,14 @@ class PromiseRules:
         is_stored = head.hash in record.view.hashes or head.last_id <= record.view.missing_id
         rule = "a follower reports only durable batches"
         self._require(is_stored or record.is_corrupt, rule, message)
-        self._promise_membership_number()
+        self._promise_change_number()
 
-    def _promise_membership_number(self) -> None:
+    def _promise_change_number(self) -> None:
         """A disk that is too full for node.json leaves the number in the log until a later sync."""
-        node, number = self._process.node, self._process.membership_number
+        node, number = self._process.node, self._process.change_number
         if self._full_disk_count > self._full_disk_count_before_last_sync:
-            number = min(number, node.directory.state.membership_number)
-        self._promises.membership_number = number
+            number = min(number, node.directory.state.member_change_number)
+        self._promises.change_number = number
 
     @property
     def _full_disk_count(self) -> int:

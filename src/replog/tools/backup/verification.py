@@ -292,7 +292,8 @@ def verify_once(
         disk, log_id=log_id, mark=mark, suspects=names, progress=show, keeps_indexes=False
     )
     damage, torn_tail_bytes = _find_damage(disk, scan, marks)
-    trimmed_to = scan.members.first_id if scan.members else NO_ENTRY
+    members = scan.membership_boundary.members
+    trimmed_to = members.first_id if members else NO_ENTRY
     log_start = offsets.log_start if offsets and offsets.log_start else EntryId(1)
     extents = tuple(VerifiedExtent(segment.name, segment.stop.offset) for segment in scan.segments)
     return result(
