@@ -111,6 +111,14 @@ def test_reset_of_a_consumer_to_a_time_passes_what_a_lagging_node_lacks(cluster,
             assert [consumer.handled_id for consumer in client.consumers()] == [missed.id]
 
 
+def test_secondary_of_a_fixed_master_lists_the_offsets_of_the_master(cluster, missed):
+    with Client(cluster.url(MASTER)) as client:
+        client.set_consumer("listed", missed.id + 1)
+        listed = cluster.request(S1, "GET", "/consumers/listed").json()
+        client.delete_consumer("listed")
+    assert (listed["handled_id"], listed["lag"]) == (missed.id, 0)
+
+
 @pytest.mark.parametrize("has_master_url", [True, False])
 def test_listing_a_failed_entry_keeps_an_offset_that_a_lagging_node_lacks(cluster, has_master_url):
     name = str(uuid4())

@@ -196,6 +196,7 @@ async def _serve(settings: Settings, parent: ParentProcess) -> bool:
     async def stop_on_request() -> None:
         await stop_requested.wait()
         try:
+            await node.flush_deferred_offsets()
             await node.transfer_leadership(
                 timeout_s=LEADERSHIP_TRANSFER_TIMEOUT_S, cause=ElectionCause.SHUTDOWN
             )
@@ -251,7 +252,9 @@ async def _serve(settings: Settings, parent: ParentProcess) -> bool:
 
 def _announce_new_log(settings: Settings) -> None:
     path = os.path.abspath(settings.data_dir)
-    _log.info("created a new, empty log in %s", path, extra={"event": LOG_CREATED_EVENT})
+    # No log exists yet: a secondary copies the master's, and a master may wait for the other nodes.
+    text = "found no log in %s, so this node starts empty"
+    _log.info(text, path, extra={"event": LOG_CREATED_EVENT})
     if has_shared_tokens(settings):
         advice = "That is expected if you have replaced its disk or data"
         if settings.role == "master" and not settings.secondaries:

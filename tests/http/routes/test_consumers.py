@@ -56,12 +56,12 @@ class Master:
             for name in ROLES
         }
 
-    def request(self, token, method, path, body=None):
+    def request(self, token, method, path, body=None, headers=None):
         async def send():
             async with httpx2.AsyncClient(
                 transport=httpx2.ASGITransport(self._app),
                 auth=("", self._tokens[token]),
-                headers={"content-type": "application/json"},
+                headers={"content-type": "application/json", **(headers or {})},
             ) as client:
                 return await client.request(method, f"http://node/consumers{path}", json=body)
 
@@ -122,6 +122,18 @@ def test_commit_with_other_filters_than_checksums_is_refused(master, filters):
     body = {"lease": "1-1", "handled_id": 5, "filters": filters}
     response = master.request("acme", "PUT", "/acme", body)
     assert (response.status_code, response.json()["field"]) == (400, "filters")
+
+
+@pytest.mark.parametrize(
+    ("last_selected", "status", "deferred"), [("3", 200, ["acme"]), ("4", 200, []), ("x", 400, [])]
+)
+def test_commit_is_deferred_if_its_header_names_no_new_entry(
+    master, last_selected, status, deferred
+):
+    master.node.offsets.stored_consumers["acme"] = ConsumerState(3, "1-1", "a", owner="acme")
+    body = {"lease": "1-1", "handled_id": 5}
+    response = master.request("acme", "PUT", "/acme", body, {"Replog-Last-Selected": last_selected})
+    assert (response.status_code, list(master.node.offsets.deferred)) == (status, deferred)
 
 
 def test_empty_lease_is_not_taken_for_a_reset(master):
@@ -187,11 +199,13 @@ def test_forwarded_change_names_its_caller_and_is_repeated_only_if_that_is_harml
 ):
     async def forward(forwarder, scope, make_request, apply_locally, **options):
         assert dict(make_request().headers)[b"replog-caller"] == b"limited:acme"
+        assert dict(make_request().headers)[b"replog-last-selected"] == b"3"
         assert options["is_repeatable"] is is_repeatable
         return CompleteResponse(204, [], b"")
 
     monkeypatch.setattr(Forwarder, "on_master", forward)
-    assert master.request("acme", method, f"/acme{suffix}", body).status_code == 204
+    headers = {"Replog-Last-Selected": "3"}
+    assert master.request("acme", method, f"/acme{suffix}", body, headers).status_code == 204
 
 
 def test_retry_is_not_repeated_after_the_master_steps_down(master):
