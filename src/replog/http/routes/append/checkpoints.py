@@ -37,6 +37,8 @@ def shorten_checkpoints(scope: Scope) -> Scope:
             headers.append((name, _shorten_all(value, _IN_HEADER, EXPECT_HEADER)))
         else:
             headers.append((name, value))
+    if query == scope["query_string"] and headers == scope["headers"]:
+        return scope  # The route leaves the topic of a refused append in it.
     return {**scope, "query_string": query, "headers": headers}
 
 
