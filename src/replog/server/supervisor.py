@@ -484,9 +484,12 @@ class Supervisor:
     async def _wait_for_initial_roles(self) -> dict[str, str]:
         """Return each node's role, once there is a master and another node could replace it."""
         deadline = time.monotonic() + SLOW_STARTUP_THRESHOLD_S
+        has_late_node = any(node.is_late for node in self._nodes)
         while True:
             roles = await self._fetch_roles()
-            is_enabled = self._has_failover or self._failover != "off"
+            # Failover becomes active only once every node has caught up, including the late ones.
+            is_about_to_start = self._failover != "off" and not has_late_node
+            is_enabled = self._has_failover or is_about_to_start
             is_waiting = is_enabled and len(self._nodes) >= FAILOVER_NODES_MIN
             if is_waiting:
                 # One node is proof enough, and a secondary may need a second longer to report it.
