@@ -1,10 +1,12 @@
 """The exit code of `replog consume`, and the environment of its command, with a real node."""
 
+import json
 import sys
 
 import pytest
 
 from replog import Client
+from replog.cli.consuming import offset_changes
 from replog.common.exit_codes import ExitCode
 from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster, call
@@ -124,3 +126,27 @@ def test_shell_handler_gets_the_message_without_a_final_newline(url, tmp_path, s
         lines = [f"{entry.message}\n" for entry in client.read(FIRST_KEPT_ID)]
     assert len(lines) == LAST_ID - FIRST_KEPT_ID + 1
     assert seen.read_text() == ("".join(lines) if has_output else "")
+
+
+@pytest.mark.parametrize(("options", "offset"), [((), 9), (("--from", 6), 5)])
+def test_listing_a_failed_entry_undoes_no_commit_of_the_running_consumer(
+    url, monkeypatch, options, offset
+):
+    name = f"racing-{offset}"
+    path = f"{url}/consumers/{name}"
+    call("PUT", path, body=json.dumps({"handled_id": 6, "failed": {"5": "succeeds later"}}))
+    lease = call("POST", path, body=json.dumps({"holder": "a"})).json()["lease"]
+    fetch_consumer = offset_changes.fetch_consumer
+
+    def fetch_before_a_commit(*arguments):
+        before = fetch_consumer(*arguments)
+        call(
+            "PUT", path, body=json.dumps({"lease": lease, "handled_id": 9, "failed": {"8": "bad"}})
+        )
+        return before
+
+    monkeypatch.setattr(offset_changes, "fetch_consumer", fetch_before_a_commit)
+    result = invoke("consumers", "set", name, "--failed", 6, *options, "--url", url)
+    stored = call("GET", path).json()
+    assert (stored["handled_id"], list(stored["failed"])) == (offset, ["6", "8"])
+    assert f"continues from entry {offset + 1}" in result.stderr

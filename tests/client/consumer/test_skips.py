@@ -8,6 +8,7 @@ import pytest
 from replog.client.consumer.progress import ConsumerProgress
 from replog.client.results import LeasedConsumer
 from replog.core.consumers import (
+    AddFailedEntries,
     CommitOffset,
     FailedEntryAction,
     ResolveFailedEntry,
@@ -27,8 +28,7 @@ def skip(world, entry_id):
 
 def list_as_failed(world, entry_id):
     """Do what `consumers set NAME --failed ID` does."""
-    failed = {**world.consumer.failed, entry_id: "listed"}
-    world.send_as_operator(CommitOffset(world.handled_id, failed=failed))
+    world.send_as_operator(AddFailedEntries({entry_id: "listed"}))
 
 
 BOTH_COMMANDS = pytest.mark.parametrize("command", [skip, list_as_failed])
@@ -72,6 +72,15 @@ def test_newer_entries_follow_without_a_retry_of_the_failed_ones(world, command)
         command(world, entry_id)
         world.run_until(lambda ids=following_ids: ids[-1] in handler.ids)
         assert handler.ids == following_ids
+
+
+def test_listing_an_entry_twice_repeats_nothing(world):
+    handler = start_blocked(world, 1, 2, workers=4)
+    list_as_failed(world, 1)
+    wait_until_stuck(world, 2)
+    list_as_failed(world, 1)
+    world.run(5.0)
+    assert [handler.ids.count(entry_id) for entry_id in range(3, 11)] == [1] * 8
 
 
 def test_skipped_entry_is_attempted_on_request(world):

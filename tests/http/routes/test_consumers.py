@@ -237,3 +237,22 @@ def test_only_a_valid_and_permitted_skip_lists_the_entry(master, token, name, fi
     assert master.request(token, "PUT", f"/{name}", skip).status_code == status
     errors = [state.failed[4] for state in master.node.consumers.values() if 4 in state.failed]
     assert errors == (["bad"] if status == 200 else [])
+
+
+@pytest.mark.parametrize(
+    ("token", "name", "fields", "status"),
+    [
+        ("acme", "acme", {}, 200),
+        ("acme", "acme", {"keep_offset": False}, 410),
+        ("acme", "acme", {"lease": "1-1"}, 400),
+        ("acme", "acme", {"add_failed": {"6": "beyond the end"}}, 400),
+        ("acme", "acme", {"add_failed": None}, 400),
+        ("acme", "globex", {}, 404),
+        ("admin", "missing", {}, 404),
+    ],
+)
+def test_only_a_valid_and_permitted_addition_extends_the_list(master, token, name, fields, status):
+    addition = {"handled_id": 0, "add_failed": {"3": "again", "4": "listed"}, "keep_offset": True}
+    assert master.request(token, "PUT", f"/{name}", addition | fields).status_code == status
+    changed = [state.failed for state in master.node.consumers.values() if len(state.failed) > 1]
+    assert changed == ([{3: "acme's secret", 4: "listed"}] if status == 200 else [])
