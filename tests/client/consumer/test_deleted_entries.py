@@ -1,4 +1,4 @@
-"""What a consumer does about failed entries that a trim has deleted, in a simulated cluster."""
+"""What a consumer does about entries that a trim has deleted, in a simulated cluster."""
 
 import pytest
 
@@ -113,3 +113,30 @@ def test_outage_gives_up_no_entry_for_another_deleted_one(world, options):
     handler.calls.clear()
     world.run_until(lambda: world.handled_id == 5, within_s=90.0)
     assert {4, 5} <= set(handler.ids)
+
+
+def trim_reports(caplog):
+    return [text for text in caplog.messages if "has not processed the entries" in text]
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"workers": 4}, {"after": lambda: 0}, {"order_per_topic": True}], ids=list
+)
+def test_blocked_consumer_reports_each_trim_of_its_backlog_once(world, caplog, options):
+    fill(world, 9, "bad")
+    world.run_process(Handler(world, fails=lambda _: True), **options)
+    world.run_until(lambda: world.consumer and world.consumer.stuck)
+    for count, first_id in enumerate([9, 10], start=1):
+        world.first_id = first_id
+        world.run(7.0)
+        assert len(trim_reports(caplog)) == count
+    assert f"entries {world.handled_id + 1} to 9," in trim_reports(caplog)[-1]
+
+
+def test_blocked_consumer_reports_no_trim_of_entries_that_it_has_processed(world, caplog):
+    fill(world, 3, "good", "good", "bad")
+    world.run_process(Handler(world, fails=lambda entry: entry.id == 3))
+    world.run_until(lambda: world.consumer and world.consumer.stuck)
+    world.first_id = 3
+    world.run(7.0)
+    assert trim_reports(caplog) == []

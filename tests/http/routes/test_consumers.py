@@ -124,6 +124,11 @@ def test_commit_with_other_filters_than_checksums_is_refused(master, filters):
     assert (response.status_code, response.json()["field"]) == (400, "filters")
 
 
+def test_commit_names_the_first_entry(master):
+    response = master.request("acme", "PUT", "/acme", {"lease": "1-1", "handled_id": 3})
+    assert response.json()["first_id"] == 3
+
+
 @pytest.mark.parametrize(
     ("last_selected", "status", "deferred"), [("3", 200, ["acme"]), ("4", 200, []), ("x", 400, [])]
 )
