@@ -19,6 +19,7 @@ problem_types   the table of error types
 api_schema      parameter definitions, shared with the OpenAPI document
 query           decodes a query string for the route, `auth` and `access_log`
 cursors         cursors such as `43-1f3a9c2b`, which name an entry and its log
+cursor_advice   tells a reader whose cursor is refused where to continue
 request_parser  parses request heads and chunked bodies
 
 The directory `console` holds the web console's HTML, CSS and JavaScript. Its README lists them.

@@ -12,7 +12,8 @@ from typing import Final
 from starlette.types import Scope
 
 from replog.http.api_schema import Parameter
-from replog.http.cursors import CURSOR_PATTERN, format_checkpoint
+from replog.http.cursor_advice import format_checkpoint
+from replog.http.cursors import CURSOR_PATTERN
 from replog.http.routes.append.options import EXPECT_HEADER, EXPECT_PARAMETER_DOC
 
 _IN_QUERY: Final = re.compile(rf"((?:^|&)expect=(?:[^&]*(?::|%3[Aa]))?){CURSOR_PATTERN}(?=&|$)")
