@@ -31,6 +31,7 @@ ROLES = {
     ACME: f"read:acme/,read:news/,append:acme/,append:{ACME},consume",
     "beta": "read:beta/,consume",
     "writer": "append",
+    "limited-reader": "append,read:acme/",
     "admin": "admin",
     "nodes": "node",
 }
@@ -218,7 +219,7 @@ async def test_full_disk_names_the_awaited_backup_unless_the_token_is_limited(se
     health = replace(secured.node.health(), trim_paused="backup:nas", trim_paused_code="consumer")
     secured.node.health = lambda: health
     secured.node.refusal = Refused(RefusalReason.DISK_FULL, "the disk is full")
-    for name in (ACME, "admin"):
+    for name in (ACME, "limited-reader", "admin"):
         response = await any_node.ask(name, "POST", "/logs?topic=acme/a", {"message": "x"})
         assert response.status_code == 507
         assert ("backup:nas" in response.text) is (name == "admin")

@@ -25,6 +25,7 @@ class AppendRequest(AppendCommand, frozen=True, gc=False):
         is_ingested: The node has derived the keys from the request's content, and has checked the
             rate limit for the request as a whole.
         is_combined: The client has combined independent appends into this batch.
+        sees_consumers: A refusal may name any consumer, as it may without tokens.
         original: The batch as the client sent it, if encoding it again for the master could exceed
             a limit. A JSON message can double in size as a string, and conditions fill the query.
     """
@@ -33,6 +34,7 @@ class AppendRequest(AppendCommand, frozen=True, gc=False):
     is_batch: bool = False
     is_ingested: bool = False
     is_combined: bool = False
+    sees_consumers: bool = True
     original: EncodedBatch | None = None
 
 
