@@ -13,11 +13,8 @@ from starlette.types import Scope
 
 from replog.http.api_schema import Parameter
 from replog.http.cursor_advice import format_checkpoint
-from replog.http.cursors import CURSOR_PATTERN
+from replog.http.cursors import CURSOR_IN_HEADER, CURSOR_IN_QUERY
 from replog.http.routes.append.options import EXPECT_HEADER, EXPECT_PARAMETER_DOC
-
-_IN_QUERY: Final = re.compile(rf"((?:^|&)expect=(?:[^&]*(?::|%3[Aa]))?){CURSOR_PATTERN}(?=&|$)")
-_IN_HEADER: Final = re.compile(rf'^("?){CURSOR_PATTERN}(?="?$)')
 
 _PYTHON_CLIENT: Final = b"replog/"
 
@@ -31,11 +28,11 @@ def shorten_checkpoints(scope: Scope) -> Scope:
     # The Python client refuses a cursor itself. It shortens checkpoints, as nodes of 2.0.0 require.
     if dict(scope["headers"]).get(b"user-agent", b"").startswith(_PYTHON_CLIENT):
         return scope
-    query = _shorten_all(scope["query_string"], _IN_QUERY, EXPECT_PARAMETER_DOC)
+    query = _shorten_all(scope["query_string"], CURSOR_IN_QUERY, EXPECT_PARAMETER_DOC)
     headers = []
     for name, value in scope["headers"]:
         if name == EXPECT_HEADER.key:
-            headers.append((name, _shorten_all(value, _IN_HEADER, EXPECT_HEADER)))
+            headers.append((name, _shorten_all(value, CURSOR_IN_HEADER, EXPECT_HEADER)))
         else:
             headers.append((name, value))
     if query == scope["query_string"] and headers == scope["headers"]:
@@ -43,15 +40,16 @@ def shorten_checkpoints(scope: Scope) -> Scope:
     return {**scope, "query_string": query, "headers": headers}
 
 
-def _shorten_all[T](text: bytes, pattern: re.Pattern[str], parameter: Parameter[T]) -> bytes:
-    def shorten(match: re.Match[str]) -> str:
-        before, digits, log_prefix = match.groups()
+def _shorten_all[T](text: bytes, pattern: re.Pattern[bytes], parameter: Parameter[T]) -> bytes:
+    def shorten(match: re.Match[bytes]) -> bytes:
+        digits = match[2].decode()
+        log_prefix = match[3].decode()
         position = f"{digits}-{log_prefix}"
         if position != format_checkpoint(int(digits), log_prefix):
             raise parameter.invalid_error(
                 f"has {position}, which is a cursor and names the next entry. Give the id of the "
                 "last entry that you read, or its checkpoint, which has that id in 15 digits."
             )
-        return f"{before}{int(digits)}-{log_prefix}"
+        return b"%b%d-%b" % (match[1], int(digits), match[3])
 
-    return pattern.sub(shorten, text.decode("latin-1")).encode("latin-1")
+    return pattern.sub(shorten, text)
