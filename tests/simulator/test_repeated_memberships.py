@@ -97,6 +97,29 @@ def test_nodes_that_all_lost_a_consumers_batches_give_up_an_entry_only_with_the_
     assert has_new_log_id(world)
 
 
+def test_election_after_every_disk_lost_only_a_consumers_batches_counts_as_a_loss():
+    """No entry is lost. The offset goes back, so its holder must not continue under its lease."""
+    world = idle_cluster(is_capped=False, **ONE_SEGMENT)
+    run_consumer(world)
+    kept = dict(world.master.core.consumers)
+    first_lost = len(world.faults.stored_batches(world.master))
+    run_consumer(world)
+    for node in world.nodes:
+        node.directory.log.store_durable_mark()  # As at a clean stop, so that the loss shows.
+    kill_nodes(world, world.nodes)
+    for node in world.nodes:
+        world.faults.truncate(node, [world.faults.stored_batches(node)[first_lost]])
+
+    start_nodes(world, world.nodes)
+
+    wait_until(world, lambda: world.is_serving and has_new_log_id(world))
+    assert append(world, "all").last_id == KEPT_ID + 1
+    assert any(consumer.lease for consumer in kept.values())
+    for name, consumer in kept.items():
+        stored = world.master.core.consumers[name]
+        assert (stored.handled_id, stored.lease) == (consumer.handled_id, "")
+
+
 def test_node_that_copied_a_consumers_batches_in_one_write_votes_after_losing_them():
     world = idle_cluster(**ONE_SEGMENT)
     intact, (lagging, other) = world.master, world.secondaries

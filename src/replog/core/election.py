@@ -181,7 +181,7 @@ class Election:
             elif self._node.can_vote:
                 reason = "its log is behind this node's"
             else:
-                reason = "this node may lack a change of the members"
+                reason = "this node may lack a change of the members, or a take-over"
             text = (
                 f"voted for {name}"
                 if is_granted
