@@ -117,6 +117,9 @@ def test_secondary_of_a_fixed_master_lists_the_offsets_of_the_master(cluster, mi
         listed = cluster.request(S1, "GET", "/consumers/listed").json()
         client.delete_consumer("listed")
     assert (listed["handled_id"], listed["lag"]) == (missed.id, 0)
+    absent = cluster.request(S1, "GET", "/consumers/listed")
+    assert (absent.status_code, absent.headers["log-master"]) == (404, cluster.url(MASTER))
+    assert "log-id" not in absent.headers
 
 
 @pytest.mark.parametrize("has_master_url", [True, False])
