@@ -140,3 +140,14 @@ def test_blocked_consumer_reports_no_trim_of_entries_that_it_has_processed(world
     world.first_id = 3
     world.run(7.0)
     assert trim_reports(caplog) == []
+
+
+def test_report_of_a_trim_advises_no_reset(world, caplog):
+    """The consumer may still finish its backlog, and a reset would then replay the log."""
+    fill(world, 3, "bad")
+    world.run_process(Handler(world, fails=lambda _: True))
+    world.run_until(lambda: world.consumer and world.consumer.stuck)
+    world.first_id = 3
+    world.run_until(lambda: trim_reports(caplog))
+    assert "`replog consumers`" in trim_reports(caplog)[0]
+    assert "--from" not in trim_reports(caplog)[0]
