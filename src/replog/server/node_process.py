@@ -196,7 +196,6 @@ async def _serve(settings: Settings, parent: ParentProcess) -> bool:
     async def stop_on_request() -> None:
         await stop_requested.wait()
         try:
-            await node.flush_deferred_offsets()
             await node.transfer_leadership(
                 timeout_s=LEADERSHIP_TRANSFER_TIMEOUT_S, cause=ElectionCause.SHUTDOWN
             )
