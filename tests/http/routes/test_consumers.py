@@ -261,3 +261,10 @@ def test_only_a_valid_and_permitted_addition_extends_the_list(master, token, nam
     assert master.request(token, "PUT", f"/{name}", addition | fields).status_code == status
     changed = [state.failed for state in master.node.consumers.values() if len(state.failed) > 1]
     assert changed == ([{3: "acme's secret", 4: "listed"}] if status == 200 else [])
+
+
+@pytest.mark.parametrize("added", [{}, {"3": "again"}])
+def test_addition_of_nothing_keeps_the_lease_and_does_not_reveal_it(master, added):
+    addition = {"handled_id": 0, "add_failed": added, "keep_offset": True}
+    assert master.request("admin", "PUT", "/acme", addition).json()["lease"] is None
+    assert master.node.consumers["acme"].lease == "1-1"
