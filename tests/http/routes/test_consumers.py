@@ -268,3 +268,12 @@ def test_addition_of_nothing_keeps_the_lease_and_does_not_reveal_it(master, adde
     addition = {"handled_id": 0, "add_failed": added, "keep_offset": True}
     assert master.request("admin", "PUT", "/acme", addition).json()["lease"] is None
     assert master.node.consumers["acme"].lease == "1-1"
+
+
+@pytest.mark.parametrize("field", ["failed", "add_failed"])
+@pytest.mark.parametrize("ids", [["x"], [6], range(1, 102)], ids=str)
+def test_refusal_of_failed_entries_names_the_field_that_was_sent(master, field, ids):
+    body = {"handled_id": 3, field: dict.fromkeys(map(str, ids), "bad")}
+    problem = master.request("acme", "PUT", "/acme", body).json()
+    assert problem["field"] == field
+    assert f'"{field}"' in problem["detail"]
