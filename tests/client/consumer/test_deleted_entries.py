@@ -151,3 +151,32 @@ def test_report_of_a_trim_advises_no_reset(world, caplog):
     world.run_until(lambda: trim_reports(caplog))
     assert "`replog consumers`" in trim_reports(caplog)[0]
     assert "--from" not in trim_reports(caplog)[0]
+
+
+def held_reports(caplog):
+    return [text for text in caplog.messages if "holds back deleted entries" in text]
+
+
+@pytest.mark.parametrize("workers", [1, 4])
+def test_each_held_entry_is_reported_once_when_it_is_deleted(world, caplog, workers):
+    fill(world, 4, "good", "bad", "bad", "bad")
+    _, handler = start(world, order_per_topic=True, workers=workers)
+    wait_for_list(world, 2, 3, 4)
+    for first_id, count in [(2, 0), (4, 1), (5, 2)]:
+        world.first_id = first_id
+        world.run(70.0)
+        assert len(held_reports(caplog)) == count
+    assert "(2, 3)" in held_reports(caplog)[0]
+    assert "(4)" in held_reports(caplog)[1]
+    handler.fails = lambda _: False
+    world.run_until(lambda: not world.consumer.failed, within_s=90.0)
+    assert handler.ids[-3:] == [2, 3, 4]
+
+
+def test_entry_that_was_deleted_before_the_start_is_not_reported_as_held(world, caplog):
+    fill(world, 2, "bad")
+    run_once(world, order_per_topic=True)
+    world.first_id = 3
+    start(world, order_per_topic=True)
+    world.run(10.0)
+    assert held_reports(caplog) == []
