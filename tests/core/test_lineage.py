@@ -3,7 +3,8 @@
 import pytest
 
 from replog.core import effects as do
-from replog.core.consumers import ConsumerOffsets, ConsumerState
+from replog.core.consumers import ConsumerState
+from replog.core.leader.consumer_offsets import ConsumerOffsets
 from replog.core.lineage import Lineage, record_name
 from replog.core.messages import (
     Batches,

@@ -7,12 +7,8 @@ import logging
 import pytest
 
 from replog.client.consumer.held_topics import Admission, HeldTopics
-from replog.core.consumers import (
-    ConsumerOffsets,
-    ConsumerState,
-    FailedEntryAction,
-    ResolveFailedEntry,
-)
+from replog.core.consumers import ConsumerState, FailedEntryAction, ResolveFailedEntry
+from replog.core.leader.consumer_offsets import ConsumerOffsets
 from tests.core.harness.ordered_world import OrderedWorld
 from tests.support.variants import repeat
 

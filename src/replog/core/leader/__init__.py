@@ -9,5 +9,6 @@ membership_changes  chooses the next membership
 replication         the leader's side of a link: probing and streaming
 disk_monitor        whether the leader's disk is bad enough for a transfer
 append              an append from its request to its result
+consumer_offsets    applies consumer commands, and decides when to store their changes
 single_voter        the startup of a leader that is the only voter (a fixed master)
 """

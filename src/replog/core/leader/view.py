@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from replog.core.consumers import ConsumerOffsets
 from replog.core.effects import Refused
+from replog.core.leader.consumer_offsets import ConsumerOffsets
 from replog.core.membership import Members
 from replog.core.types import Epoch, NodeId
 
