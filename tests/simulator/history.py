@@ -34,8 +34,8 @@ TIME_PER_LOST_SEGMENT = seconds(5.0)
 RETRY_INTERVAL = seconds(0.5)
 ELECTION_SEEDS = range(1, 2**63, 3)
 """With failover, every third history is an election history."""
-FAST_ELECTION_SEEDS = ELECTION_SEEDS[:24]
-"""The election histories that `make test` runs."""
+FAST_ELECTION_SEEDS = (*ELECTION_SEEDS[:24], 175)
+"""The election histories that `make test` runs. The last one closes a link during a read."""
 UNCAPPED_SEEDS = range(5, 2**63, 6)
 """In every sixth history, faults may destroy the last copy of an entry."""
 RECOVERY_SEEDS = range(2, 2**63, 6)
