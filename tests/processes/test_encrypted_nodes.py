@@ -33,7 +33,7 @@ def certificate_of(node: Node) -> str | None:
     """Return the node's current certificate, or None before it listens."""
     try:
         return ssl.get_server_certificate((HOST, node.port))
-    except ConnectionRefusedError:
+    except ConnectionError:
         return None
 
 
