@@ -47,3 +47,11 @@ def test_no_number_that_a_node_a_backup_or_a_notary_has_generated_is_a_leftover(
     assert (result.exit_code, result.stdout) == (0, ""), result.stderr
     found = invoke("leftovers", copies, "--contains", "47110815").stdout.splitlines()
     assert len(found) == len(cluster.urls) + 1
+
+
+@pytest.mark.parametrize(("content", "is_found"), [(b"", False), (b"ann@example.com", True)])
+def test_journal_of_an_interrupted_topic_index_is_searched(tmp_path, content, is_found):
+    (tmp_path / "topics.db-journal").write_bytes(b"\xd9\xd5\x05\xf9\0" + content + b"\0\xff")
+    result = invoke("leftovers", tmp_path, "--contains=ann@example.com")
+    assert "incomplete" not in result.stderr
+    assert (result.exit_code != 0, "topics.db-journal" in result.stdout) == (is_found, is_found)

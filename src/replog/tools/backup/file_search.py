@@ -54,7 +54,7 @@ _GENERATED_FILE_PATTERNS: Final = {
 They are not read, because any match in them would be false. Each key is a name by which such a
 directory is recognised.
 """
-_TOPIC_INDEX_NAMES: Final = {"topics.db", "topics.db-wal"}
+_TOPIC_INDEX_NAMES: Final = {"topics.db", "topics.db-journal", "topics.db-wal"}
 _LOG_ID_PATTERN: Final = re.compile(rb"[0-9a-f]{32,}")
 
 
