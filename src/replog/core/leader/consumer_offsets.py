@@ -515,8 +515,10 @@ class ConsumerOffsets:
         """
         if now - self.leader_since >= HOLDER_RETURN_TIMEOUT:
             return False
-        unheard = (one for name, one in self.all().items() if name not in self._last_contact_at)
-        return any(one.holder and one.handled_id + 1 < first_id for one in unheard)
+        unheard = (
+            consumer for name, consumer in self.all().items() if name not in self._last_contact_at
+        )
+        return any(consumer.holder and consumer.handled_id + 1 < first_id for consumer in unheard)
 
     # --- storing changes ------------------------------------------------------------------
 
