@@ -383,7 +383,7 @@ async def ask_replog(log, where):
     watcher = CommitWatcher()
     watcher.visible_id = log.head.last_id
     topics = TopicReader(log, None, watcher, stopping=asyncio.Event())
-    search = SearchFilter(where=parse_conditions(where, is_literal=False))
+    search = SearchFilter(where=parse_conditions(where))
     plan = ReadPlan(SimpleNamespace(reader=None, topics=topics), Selection(None, search=search))
     page = await plan.find_page(1, log.head.last_id, last_count=None, limit=None, within_s=None)
     lines = b"".join([chunk async for chunk in plan.entries(page.first, page.last)])
@@ -464,7 +464,7 @@ def test_bound_that_jq_reads_neither_as_a_number_nor_as_a_time_is_refused():
     refused = set()
     for bound in bounds:
         try:
-            parse_conditions([f"n{random.choice(RANGES)}{bound}"], is_literal=False)
+            parse_conditions([f"n{random.choice(RANGES)}{bound}"])
         except ConditionError:
             refused.add(bound)
     assert refused == {*unreadable}

@@ -32,7 +32,7 @@ ALL_IDS = range(1, LAST_ID + 1)
 
 
 def where(*texts, **others):
-    return SearchFilter(where=parse_conditions(texts, is_literal=False), **others)
+    return SearchFilter(where=parse_conditions(texts), **others)
 
 
 def message(id_):

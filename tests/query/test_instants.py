@@ -38,7 +38,7 @@ UNIX_MIDNIGHTS = ("1769904000.0", "1.769904e9", *("1769904000" + "000" * n for n
 
 
 def holds(value, text):
-    [condition] = parse_conditions([f"at{text}"], is_literal=False)
+    [condition] = parse_conditions([f"at{text}"])
     return condition.test(value)
 
 
@@ -93,7 +93,7 @@ def test_range_reads_a_value_that_starts_with_a_date_and_a_clock(value, expected
 @pytest.mark.parametrize("time", ["2026-12-15 10:00:00", "2026-12-15"])
 def test_bound_in_an_ambiguous_or_unknown_zone_is_refused(time, zone):
     with pytest.raises(ConditionError):
-        parse_conditions([f"at>{time} {zone}"], is_literal=False)
+        parse_conditions([f"at>{time} {zone}"])
 
 
 @pytest.mark.parametrize(
@@ -242,7 +242,7 @@ def test_random_ranges_find_the_same_events_as_timestamptz(tmp_path):
             query = f"SELECT id FROM events WHERE {test} ORDER BY id"
             expected = [id_ for (id_,) in database.execute(query, arguments)]
             where = [f"at{sign}{bound}" for sign, bound in bounds.items()]
-            wanted = SearchFilter(where=parse_conditions(where, is_literal=False))
+            wanted = SearchFilter(where=parse_conditions(where))
             assert [*scan(log.segment_set, 1, len(rows), wanted)[0].ids] == expected, where
             counts.add(len(expected))
     assert len(counts) > 50

@@ -30,7 +30,7 @@ def test_random_searches_use_every_operator():
 def test_client_protects_a_key_that_ends_like_an_operator(operator):
     key = "path" + operator.removesuffix("=")
     sent = validate_where({key: "users"})
-    assert parse_conditions(sent, is_literal=False) == (FieldCondition(key, "users"),)
+    assert parse_conditions(sent) == (FieldCondition(key, "users"),)
 
 
 @pytest.mark.parametrize(

@@ -9,11 +9,17 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
+from datetime import tzinfo
+from typing import Final
 
 from replog.query.field_conditions import PREFIX_OPERATORS, RANGE_OPERATORS, FieldCondition
 from replog.query.instants import parse_period
-from replog.query.numbers import parse_number
+from replog.query.numbers import parse_number, unformatted_amount
 from replog.query.operators import ANY_OF, COMPOUND_PATTERN, Operator
+
+SYNTAXES: Final = ("lenient", "strict", "literal")
+"""In `strict`, a value has only one meaning. In `literal`, it is exact text after a plain `=`."""
 
 _CONDITION = re.compile(rf"([^=]*?)({COMPOUND_PATTERN}|=)(.*)", re.DOTALL)
 _STRICT_RANGE = re.compile(r'("[^"]*"|.*?)(<|(?<!-)>|\Z)(.*)', re.DOTALL)
@@ -72,26 +78,36 @@ class ConditionError(ValueError):
         self.may_be_literal = may_be_literal
 
 
-def parse_conditions(texts: Sequence[str], *, is_literal: bool) -> tuple[FieldCondition, ...]:
+def parse_conditions(
+    texts: Sequence[str], *, syntax: str = "lenient", zone: tzinfo | None = None
+) -> tuple[FieldCondition, ...]:
     """Return the conditions that must all hold. Raises: ConditionError.
 
     An equality that is given twice asks for exact text. Clients send a `str` in a dict that way.
+
+    Args:
+        syntax: one of `SYNTAXES`.
+        zone: see `FieldCondition`.
     """
+    assert syntax in SYNTAXES, syntax
+    is_strict = syntax == "strict"
     conditions: list[FieldCondition] = []
     choices: defaultdict[str, list[str]] = defaultdict(list)
     for text, count in Counter(texts).items():
-        if is_literal:
+        if syntax == "literal":
             conditions.append(_parse_literal(text))
         elif count > 1 and "=" in text:
             conditions.append(_parse_repeated(text))
         else:
             path, operator, value = _split(text)
+            _refuse_wildcard(text, operator, value)
             if operator == ANY_OF:
                 choices[path].append(value)
             else:
-                conditions.append(_interpret(text, path, Operator(operator), value))
-    conditions += [_any_of(path, values) for path, values in choices.items()]
-    return tuple(conditions)
+                condition = _interpret(text, path, Operator(operator), value, is_strict=is_strict)
+                conditions.append(condition)
+    conditions += [_any_of(path, values, is_strict=is_strict) for path, values in choices.items()]
+    return tuple(replace(condition, zone=zone) for condition in conditions)
 
 
 def _parse_literal(text: str) -> FieldCondition:
@@ -126,17 +142,34 @@ def _split(text: str) -> tuple[str, str, str]:
     return path, operator, value
 
 
-def _interpret(text: str, path: str, operator: Operator, value: str) -> FieldCondition:
+def _refuse_wildcard(text: str, operator: str, value: str) -> None:
+    """A topic filter takes a `*`, so people try it here too, and would get a wrong result."""
+    trimmed = _trim(value)
+    is_negated = operator.startswith("!")
+    has_wildcard = "*" in trimmed if is_negated else trimmed.endswith("*")
+    if not has_wildcard or operator.startswith(("<", ">")) or _is_quoted(trimmed):
+        return
+    prefix_operator = Operator.NOT_PREFIX if is_negated else Operator.PREFIX
+    advice = f"Use {prefix_operator.value} for a prefix"
+    if "*" not in (prefix := trimmed.rstrip("*")):
+        written_path = text.removesuffix(operator + value)
+        advice += f", as in {written_path}{prefix_operator.value}{prefix}"
+    reason = f"a value has no wildcards. {advice}, or put the value in double quotes"
+    raise ConditionError(text, reason)
+
+
+def _interpret(
+    text: str, path: str, operator: Operator, value: str, *, is_strict: bool
+) -> FieldCondition:
     if operator in RANGE_OPERATORS:
         return _range(text, path, operator, value)
-    if operator.value.startswith("!") and "*" in value and not _is_quoted(_trim(value)):
-        reason = "a value has no wildcards. Use !^= for a prefix, or put the value in double quotes"
-        raise ConditionError(text, reason)
     if operator in PREFIX_OPERATORS:  # A prefix can really end with a space.
-        return FieldCondition(path, value, tuple({_unquote(value)} - {value}), operator)
+        prefixes = [_unquote(value)] if is_strict else [value, _unquote(value)]
+        first, *others = dict.fromkeys(prefixes)
+        return FieldCondition(path, first, tuple(others), operator)
     if operator is Operator.NOT_EQUAL and _trim(value) == "null":
         return FieldCondition(path, "", (), Operator.PREFIX)  # A missing field has no value either.
-    return _equality(path, operator, [value])
+    return _equality(path, operator, [value], is_strict=is_strict)
 
 
 def _range(text: str, path: str, operator: Operator, bound: str) -> FieldCondition:
@@ -151,6 +184,9 @@ def _range(text: str, path: str, operator: Operator, bound: str) -> FieldConditi
         example = f"{path}{operator.value}{bare.strip(' =') or 400}"
         reason = "a range needs this bound without quotes or spaces around it"
         raise ConditionError(text, f'{reason}, such as "{example}"')
+    if not is_number_or_time and (number := unformatted_amount(bound)) is not None:
+        example = text.removesuffix(bound) + number
+        raise ConditionError(text, f'a range needs a plain number, such as "{example}"')
     if not is_number_or_time and _AMOUNT_OR_TIME.fullmatch(bound):
         raise ConditionError(
             text,
@@ -160,7 +196,7 @@ def _range(text: str, path: str, operator: Operator, bound: str) -> FieldConditi
     return FieldCondition(path, bound, (), operator)
 
 
-def _any_of(path: str, values: Sequence[str]) -> FieldCondition:
+def _any_of(path: str, values: Sequence[str], *, is_strict: bool) -> FieldCondition:
     first, *others = values
     if not others and re.search("[,|]", first) and not _is_quoted(_trim(first)):
         reason = (
@@ -168,19 +204,23 @@ def _any_of(path: str, values: Sequence[str]) -> FieldCondition:
             "double quotes"
         )
         raise ConditionError(f"{path}{ANY_OF}{first}", reason)
-    return _equality(path, Operator.EQUAL, values)
+    return _equality(path, Operator.EQUAL, values, is_strict=is_strict)
 
 
-def _equality(path: str, operator: Operator, values: Sequence[str]) -> FieldCondition:
-    """Each value counts as it is written, and as a person evidently meant it.
+def _equality(
+    path: str, operator: Operator, values: Sequence[str], *, is_strict: bool
+) -> FieldCondition:
+    """Unless `is_strict`, each value counts as it is written, and as a person evidently meant it.
 
     Forms such as `a==1` and `a="b"` cannot be refused, because a value may really look like that.
     """
     meanings: list[str] = []
     inexact: set[str] = set()
     for value in values:
-        trimmed = _trim(value)
-        meanings += value, _unquote(trimmed)
+        trimmed = value if is_strict else _trim(value)
+        if not is_strict:
+            meanings.append(value)
+        meanings.append(_unquote(trimmed))
         if not _is_quoted(trimmed):
             inexact.update((value, trimmed))
     first, *others = dict.fromkeys(meanings)

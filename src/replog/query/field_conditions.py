@@ -6,7 +6,9 @@ PURE. `json_matching` finds the values at a condition's path.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, tzinfo
 from decimal import Decimal
@@ -45,6 +47,9 @@ _YEAR_OR_DATE: Final = re.compile(r"([1-9][0-9]{3})(?:([0-9]{2})([0-9]{2}))?")
 _TIME_KEY: Final = "@timestamp"
 """Only under this key is a large number known to be a Unix time, and not a size or an amount."""
 
+ORIGINAL_KEY: Final = "@original"
+"""Under this key, an import keeps the text of each cell that it has respelled."""
+
 _EQUALITY_OPERATORS: Final = frozenset({Operator.EQUAL, Operator.NOT_EQUAL})
 PREFIX_OPERATORS: Final = frozenset({Operator.PREFIX, Operator.NOT_PREFIX})
 RANGE_OPERATORS: Final = {
@@ -73,6 +78,7 @@ class FieldCondition:
         exact: those values that stand for their text. They match no string with another spelling,
             and no `null` or `NaN`. They do match the JSON number or boolean that they equal as a
             stored string, so "100" matches 100, but the hash "1e2" does not.
+        zone: the zone of the request, for the dates and clocks that have none of their own.
     """
 
     path: str
@@ -80,6 +86,7 @@ class FieldCondition:
     alternatives: tuple[str, ...] = ()
     operator: Operator = Operator.EQUAL
     exact: frozenset[str] = frozenset()
+    zone: tzinfo | None = None
 
     @property
     def values(self) -> tuple[str, ...]:
@@ -88,6 +95,18 @@ class FieldCondition:
     @cached_property
     def is_negated(self) -> bool:
         return self.operator.value.startswith("!")
+
+    @cached_property
+    def original(self) -> FieldCondition | None:
+        """For an equality, the condition that finds its values as an imported file spelled them.
+
+        It is never negated, and its match counts like a value that passes `test`. It asks for exact
+        text, because the cell "1.200" may have meant 1200, which `amount=1.2` must not find.
+        """
+        if self.operator not in _EQUALITY_OPERATORS or self.path.startswith(f"{ORIGINAL_KEY}."):
+            return None
+        path = f"{ORIGINAL_KEY}.{self.path}"
+        return FieldCondition(path, self.value, self.alternatives, exact=frozenset(self.values))
 
     @cached_property
     def numbers(self) -> frozenset[str]:
@@ -119,7 +138,7 @@ class FieldCondition:
         """For each value that is a time, the period in which a stored time passes."""
         if self.operator in PREFIX_OPERATORS:
             return ()
-        named = filter(None, map(parse_period, self._inexact))
+        named = filter(None, (parse_period(text, self.zone) for text in self._inexact))
         return tuple(_passing_period(self.operator, period) for period in named)
 
     @cached_property
@@ -151,7 +170,7 @@ class FieldCondition:
         written_numbers = {text for text in texts if plain_form(text) is None} | numbers
         if "NaN" not in self._inexact:
             written_numbers.discard("NaN")
-        period_tests = list(map(_period_test, self.periods))
+        period_tests = _period_tests(self.periods)
 
         def is_equal(found: JsonValue) -> bool:
             if not isinstance(found, str):
@@ -191,7 +210,7 @@ class FieldCondition:
         limit = None if self.exact else parse_number(bound)
         if limit is None:
             return lambda found: type(found) is str and compare(found, bound)
-        period = _period_in_number(bound, limit)
+        period = _period_in_number(bound, limit, self.zone or UTC)
         is_in_period = period and _period_test(_passing_period(self.operator, period))
         has_unix_times = self.path.rpartition(".")[2] == _TIME_KEY
 
@@ -228,22 +247,50 @@ def _passing_period(operator: Operator, named: Period) -> Period:
     return ranges.get(operator, named)
 
 
-def _period_in_number(text: str, number: Decimal) -> Period | None:
+def _period_in_number(text: str, number: Decimal, zone: tzinfo) -> Period | None:
     """Return what a bound such as 2026, 20260201 or a Unix time means for a stored time."""
     if match := _YEAR_OR_DATE.fullmatch(text):
         year, month, day = match.groups()
         if month is None:
-            return calendar_period(int(year))
-        return calendar_period(int(year), int(month), int(day))
+            return calendar_period(int(year), zone=zone)
+        return calendar_period(int(year), int(month), int(day), zone)
     if (decimals := _unix_decimals(number)) is None:
         return None
     numerator, denominator = number.as_integer_ratio()
-    return instant_period(numerator * SECOND // (denominator * 10**decimals))
+    return instant_period(numerator * SECOND // (denominator * 10**decimals), zone=zone)
 
 
 def _unix_decimals(number: Decimal) -> int | None:
     """Return the decimal places of a second in a Unix time, or None if `number` is none."""
     return UNIX_DECIMALS_BY_DIGITS.get(number.adjusted() + 1) if number > 0 else None
+
+
+def _period_tests(periods: Iterable[Period]) -> list[Callable[[JsonValue], bool]]:
+    """Return one test for all those closed `periods` that read stored times in the same way."""
+    groups: defaultdict[tuple[int, tzinfo], list[tuple[Boundary, Boundary]]] = defaultdict(list)
+    for start, stop in periods:
+        assert start is not None, stop
+        assert stop is not None, start
+        groups[start.offset, start.zone].append((start, stop))
+    return list(map(_any_period_test, groups.values()))
+
+
+def _any_period_test(periods: list[tuple[Boundary, Boundary]]) -> Callable[[JsonValue], bool]:
+    """A condition can have thousands of dates, so a bisection finds the one that can match."""
+    outermost: list[tuple[Boundary, Boundary]] = []
+    for start, stop in sorted(periods, key=lambda period: period[0].instant):
+        if not outermost or stop.instant > outermost[-1][1].instant:
+            outermost.append((start, stop))
+    tests = [_period_test(Period(start, stop)) for start, stop in outermost]
+    if len(tests) == 1:
+        return tests[0]
+    later_starts = [_time_test(lt, start) for start, _ in outermost[1:]]
+
+    def is_in_any_period(found: JsonValue) -> bool:
+        position = bisect_left(later_starts, x=True, key=lambda is_before: is_before(found))
+        return tests[position](found)
+
+    return is_in_any_period
 
 
 def _period_test(period: Period) -> Callable[[JsonValue], bool]:

@@ -6,17 +6,26 @@ which is many times faster, and every message that it refuses is left to `has_va
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Final
 
 import msgspec
 
-from replog.query.field_conditions import PREFIX_OPERATORS, FieldCondition, JsonNumber
+from replog.query.field_conditions import (
+    ORIGINAL_KEY,
+    PREFIX_OPERATORS,
+    FieldCondition,
+    JsonNumber,
+)
 from replog.query.json_matching import decode_document, has_value
 
 _TYPED_KEYS_MAX: Final = 4
 """A path can be split into dotted keys in many ways, and each of them needs a type."""
+
+_ESCAPE_IN_ORIGINAL_KEY: Final = re.compile(r"\\u00(?:40|6|72)")
+"""Matches the escape of each character of `ORIGINAL_KEY`. JSON libraries rarely write those."""
 
 
 class _Value:
@@ -44,10 +53,34 @@ def values_at(path: str, messages: Iterable[str]) -> list[object]:
     return values
 
 
-def quick_results(condition: FieldCondition, messages: Iterable[str]) -> list[bool | None]:
+def may_have_original(messages: Iterable[str]) -> bool:
+    """Return False if none of `messages` has the key `ORIGINAL_KEY`, however it is escaped."""
+    text = "".join(messages)
+    if ORIGINAL_KEY in text:
+        return True
+    return "\\" in text and _ESCAPE_IN_ORIGINAL_KEY.search(text) is not None
+
+
+def quick_results(condition: FieldCondition, messages: Sequence[str]) -> list[bool | None]:
     """Return whether each message meets `condition`, or None where only `has_fields` can tell."""
+    results = _quick_findings(condition, messages)
+    if condition.original is not None and not all(results) and may_have_original(messages):
+        in_original = _quick_findings(condition.original, messages)
+        results = list(map(_either, results, in_original, strict=True))
+    if condition.is_negated:
+        return [None if result is None else not result for result in results]
+    return results
+
+
+def _either(first: bool | None, second: bool | None) -> bool | None:  # noqa: FBT001
+    if first or second:
+        return True
+    return None if first is None or second is None else False
+
+
+def _quick_findings(condition: FieldCondition, messages: Iterable[str]) -> list[bool | None]:
+    """Return whether a value at the path passes the test of `condition`, or None if unknown."""
     test = condition.test
-    is_negated = condition.is_negated
     tests_spelling = condition.operator in PREFIX_OPERATORS
 
     def passes(value: object) -> bool | None:
@@ -60,8 +93,8 @@ def quick_results(condition: FieldCondition, messages: Iterable[str]) -> list[bo
     def result(value: object) -> bool | None:
         outcomes = set(map(passes, value)) if isinstance(value, list) else {passes(value)}
         if True in outcomes:
-            return not is_negated
-        return None if None in outcomes else is_negated
+            return True
+        return None if None in outcomes else False
 
     return list(map(result, _quick_values_at(condition.path, messages)))
 

@@ -78,8 +78,8 @@ _CLOCK_AND_ZONE: Final = re.compile(
     re.ASCII,
 )
 """Splits the usual forms into whole seconds, which `datetime` validates and parses, and a zone."""
-_DATE_OR_ZONED_TIME: Final = re.compile(
-    r"\d{4}-\d\d-\d\d(?:.\d\d:\d\d(?::[0-5][\d.]+)?(?:[Zz]|[-+ ][\d:]+))?"
+_DATE_OR_TIME: Final = re.compile(
+    r"\d{4}-\d\d-\d\d(?:(?P<clock>.\d\d:\d\d(?::[0-5][\d.]+)?)(?P<offset>[Zz]|[-+ ][\d:]+)?)?"
 )
 
 _CALENDAR_PERIOD: Final = re.compile(
@@ -129,7 +129,8 @@ class Boundary(NamedTuple):
     Attributes:
         offset: the offset from UTC in which the instant was given, in the same unit. It applies
             only to stored dates, because programs compare their clocks in UTC with any offset.
-        zone: the zone that was named with the instant. It applies to stored dates and clocks.
+        zone: the zone of the request, or else the one that was named with the instant. It applies
+            to stored dates and clocks.
     """
 
     instant: int
@@ -144,13 +145,27 @@ class Period(NamedTuple):
     stop: Boundary | None
 
 
-def parse_period(text: str) -> Period | None:
+def parse_period(text: str, zone: tzinfo | None = None) -> Period | None:
     """Return all of an ISO month or date, or the one instant of a time, or None for other text.
 
-    The name of a known zone can follow. Without a zone, the text is in UTC.
+    The name of a known zone can follow.
+
+    Args:
+        zone: the zone of the request. It applies to `text` and to stored times, unless they have
+            their own. Without it, `text` is in UTC, and `Boundary` says how stored times are read.
     """
+    period = _parse_period(text, zone or UTC)
+    if period is None or zone is None:
+        return period
+    start, stop = period
+    assert start is not None, period
+    assert stop is not None, period
+    return Period(Boundary(start.instant, zone=zone), Boundary(stop.instant, zone=zone))
+
+
+def _parse_period(text: str, default_zone: tzinfo) -> Period | None:
     if match := _CALENDAR_PERIOD.fullmatch(text):
-        return _calendar_period_of(match, UTC)
+        return _calendar_period_of(match, default_zone)
     if _SPAN_OF_HOURS.match(text):
         return None
     if match := _ISO_TIME.fullmatch(text):
@@ -159,6 +174,8 @@ def parse_period(text: str) -> Period | None:
         clock = _to_instant((*parts[:_ZONE_PART], "", "", "", "", ""))
         if instant is None or clock is None:
             return None
+        if not parts[_ZONE_PART]:
+            return instant_period(_in_zone(clock, default_zone))
         name = text.partition("[")[2].removesuffix("]")
         zone: tzinfo | None = find_zone(name) if name else None
         if zone is None:
@@ -294,13 +311,19 @@ def _to_seconds(hours: str, minutes: str, seconds: str) -> int:
     return 3600 * int(hours or 0) + 60 * int(minutes or 0) + int(seconds or 0)
 
 
-def parse_time_ms(text: str) -> int | None:
+def parse_time_ms(text: str, zone: tzinfo | None = None) -> int | None:
     """Return `since` or `until` in Unix milliseconds, rounded up, or None if it is invalid.
 
-    It must be a date, or a time in the style of RFC 3339, which has an offset.
+    It must be a date, which is in `zone` or UTC, or a time in the style of RFC 3339. A time needs
+    an offset or `zone`.
     """
-    instant = parse_instant(text) if _DATE_OR_ZONED_TIME.fullmatch(text) else None
-    return None if instant is None else -(-instant * 1000 // SECOND)
+    if (match := _DATE_OR_TIME.fullmatch(text)) is None or (instant := parse_instant(text)) is None:
+        return None
+    if not match["offset"]:
+        if match["clock"] and zone is None:
+            return None
+        instant = _in_zone(instant, zone or UTC)
+    return -(-instant * 1000 // SECOND)
 
 
 def to_unix_times(instant: int) -> dict[int, Decimal]:

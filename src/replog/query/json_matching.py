@@ -136,10 +136,15 @@ def _decode_escapes(escapes: re.Match[str]) -> str:
 
 def has_fields(message: str, conditions: Iterable[FieldCondition]) -> bool:
     document = decode_document(message)
-    return all(
-        has_value(document, condition.path, condition.test) != condition.is_negated
-        for condition in conditions
-    )
+    return all(_finds(condition, document) != condition.is_negated for condition in conditions)
+
+
+def _finds(condition: FieldCondition, document: JsonValue) -> bool:
+    """Return whether a value passes `condition`, as it is stored or as a file spelled it."""
+    if has_value(document, condition.path, condition.test):
+        return True
+    original = condition.original
+    return original is not None and has_value(document, original.path, original.test)
 
 
 def has_value(document: JsonValue, path: str, test: Callable[[JsonValue], object]) -> bool:

@@ -19,6 +19,16 @@ _JSON_NUMBER_PATTERN: Final = re.compile(
 _AMOUNT_WITH_PLUS_PATTERN: Final = re.compile(r"\+(?:0|[1-9][0-9]*+)\.[0-9]{1,4}")
 """Phone numbers have no decimals, as in +4930123, or more of them, as in +1.4155550100."""
 _DECIMAL_TEXT_PATTERN: Final = re.compile(r"[-+]?[0-9.]++(?:[eE][-+][0-9]++)?")
+_FORMATTED_AMOUNT_PATTERN: Final = re.compile(
+    r"""
+    (?P<sign>-?) (?: (?:[A-Z]{0,3}\$ | [€£¥₹] | [A-Z]{3}\s) \s? (?P<inner_sign>-?) )?
+    (?P<whole> [1-9][0-9]{0,2} (?P<separator>[,.'_\u2019\s]) (?:[0-9]{2,3}(?P=separator))* [0-9]{3}
+             | [0-9]+ )
+    (?: (?!(?P=separator)) [.,] (?P<fraction>[0-9]+) )?
+    (?: \s?[$€£¥₹%] | \s[A-Z]{3} )?
+    """,
+    re.VERBOSE,
+)
 _HUGE_EXPONENT: Final = 10**17
 """This replaces an exponent that is beyond the range of `Decimal`."""
 
@@ -51,3 +61,15 @@ def plain_form(text: str) -> str | None:
 def plain_form_of_string(text: str) -> str | None:
     """Like `plain_form`, but an exponent needs a sign, because "12e5" is more likely a hash."""
     return plain_form(text) if _DECIMAL_TEXT_PATTERN.fullmatch(text) else None
+
+
+def unformatted_amount(text: str) -> str | None:
+    """Return the number that an amount such as $12,400.00 or 1.200,50 most likely means.
+
+    This is only for advice, because 1,200 has another meaning in German.
+    """
+    if (match := _FORMATTED_AMOUNT_PATTERN.fullmatch(text)) is None:
+        return None
+    sign = match["sign"] or match["inner_sign"] or ""
+    whole = re.sub(r"\D", "", match["whole"])
+    return f"{sign}{whole}.{match['fraction']}" if match["fraction"] else f"{sign}{whole}"

@@ -6,6 +6,7 @@ abbreviations in `zones.js`, which a test compares with this module.
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from typing import Final
@@ -36,6 +37,18 @@ AMBIGUOUS_ABBREVIATIONS: Final = frozenset(
 
 _NAME_CHARS_MAX: Final = 64
 """The names come from messages, so this bounds the memory of their cache."""
+
+_OFFSET: Final = re.compile(r"([-+ ])([01]\d|2[0-3])(?::?([0-5]\d))?", re.ASCII)
+"""A plus sign that was not percent-encoded arrives as a space."""
+
+
+def parse_zone(text: str) -> tzinfo | None:
+    """Return the zone of a request, such as `Europe/Berlin` or `+08:00`, or None if invalid."""
+    if (match := _OFFSET.fullmatch(text)) is None:
+        return find_zone(text)
+    sign, hours, minutes = match.groups("0")
+    offset = timedelta(hours=int(hours), minutes=int(minutes))
+    return timezone(-offset if sign == "-" else offset)
 
 
 def zone_of_time(name: str) -> tzinfo | None:

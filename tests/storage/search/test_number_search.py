@@ -50,7 +50,7 @@ def test_scan_and_index_find_a_number_in_any_spelling(monkeypatch, has_strstr):
     random = Random(0)
     for _ in range(600):
         number = random_number(random)
-        where = parse_conditions([f"n={number:f}"], is_literal=False)
+        where = parse_conditions([f"n={number:f}"])
         [term] = search_terms(where, None)
         for form in ('{"n":%s}', '{"n": [%s, 7]}', '{"n":\n%s\n}'):
             message = form % random_spelling(random, number)
@@ -72,7 +72,7 @@ def test_number_is_found_with_any_one_character_escaped(text):
 def test_scan_and_index_find_an_amount_with_a_plus_sign(text):
     message = f'{{"n":"{text}"}}'
     assert is_selected(message, f"{Decimal(text).normalize():f}")
-    [term] = search_terms(parse_conditions([f"n={text[1:]}"], is_literal=False), None)
+    [term] = search_terms(parse_conditions([f"n={text[1:]}"]), None)
     assert not set().union(*token_hashes([message])).isdisjoint(term)
 
 

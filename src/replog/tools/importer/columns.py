@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from replog.query.field_conditions import ORIGINAL_KEY
 from replog.tools.importer.amounts import respell_amount
 from replog.tools.importer.clocks import CLOCKS, split_clock
 from replog.tools.importer.column_survey import TEXT_NAME, ColumnSurvey, is_recent_date, nest
@@ -26,8 +27,6 @@ from replog.tools.importer.dates import (
 from replog.tools.importer.options import ImportOptions
 from replog.tools.importer.records import TableCells
 from replog.tools.importer.times import SPAN_ADVICE, YEAR_ADVICE
-
-ORIGINAL: Final = "@original"
 
 _VARIED_CELLS_MAX: Final = 8
 _DATES: Final = "dates"
@@ -54,10 +53,10 @@ class RowEncoder:
         self._generated_names = set(self._names) - set(header)
         columns = dict(zip(self._names, surveys, strict=True))
         columns.pop("", None)
-        self._original_name = ORIGINAL
+        self._original_name = ORIGINAL_KEY
         suffixes = count(1)
         while self._original_name in columns:
-            self._original_name = f"{ORIGINAL}_{next(suffixes)}"
+            self._original_name = f"{ORIGINAL_KEY}_{next(suffixes)}"
         self._nested = {name for name, column in columns.items() if column.is_nested}
         for name, column in columns.items():
             if description := column.describe_text_cells():

@@ -11,10 +11,10 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Final, NamedTuple
 
+from replog.query.field_conditions import ORIGINAL_KEY
 from replog.query.numbers import parse_number, plain_form_of_string
 from replog.tools.importer.amounts import AMOUNT_NAME, CellKind, read_amount
 from replog.tools.importer.column_survey import TEXT_NAME, ColumnSurvey, amount_kinds
-from replog.tools.importer.columns import ORIGINAL
 from replog.tools.importer.records import RecordBatch
 from replog.tools.importer.source import Source
 
@@ -70,7 +70,7 @@ class JsonAmountCheck:
 
     def __init__(self, source: Source, text_fields: Collection[str]) -> None:
         self._source = source
-        self._unchecked = tuple(f"{path}." for path in (*text_fields, ORIGINAL))
+        self._unchecked = tuple(f"{path}." for path in (*text_fields, ORIGINAL_KEY))
         self._keys: set[str] = set()
         """The keys under which a string may be a formatted amount."""
 

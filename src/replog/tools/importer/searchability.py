@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, islice
 from typing import Final
 
+from replog.query.field_conditions import ORIGINAL_KEY
 from replog.tools.importer.column_survey import TEXT_NAME
-from replog.tools.importer.columns import ORIGINAL
 from replog.tools.importer.dates import (
     AFTER_HOUR,
     has_unclear_zone,
@@ -216,7 +216,7 @@ class TimeFieldCheck:
     def _add_time(self, record: SourceRecord, value: bytes, *, is_readable: bool) -> None:
         for keys, raw in walk_fields(record.message):
             path = ".".join(keys)
-            if raw != value or keys[0].startswith(ORIGINAL) or path in self._text_fields:
+            if raw != value or keys[0].startswith(ORIGINAL_KEY) or path in self._text_fields:
                 continue
             problem = _describe_time(record, path, value.decode())
             self._report(path, problem)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from difflib import get_close_matches
 from typing import Final
 
-from replog.tools.importer.columns import ORIGINAL
+from replog.query.field_conditions import ORIGINAL_KEY
 from replog.tools.importer.dates import is_date
 from replog.tools.importer.fields import walk_fields
 from replog.tools.importer.records import RecordBatch, RecordError
@@ -50,7 +50,7 @@ def find_split_times(message: bytes) -> dict[str, str]:
     dates = []
     clocks = []
     for keys, raw in walk_fields(message):
-        if len(raw) > _VALUE_BYTES_MAX or keys[0].startswith(ORIGINAL):
+        if len(raw) > _VALUE_BYTES_MAX or keys[0].startswith(ORIGINAL_KEY):
             continue
         path = ".".join(keys)
         text = (json.loads(raw) if raw.startswith(b'"') else raw.decode()).strip()

@@ -78,7 +78,7 @@ def test_body_cannot_forge_a_named_header(master, body, headers):
     found = [
         value
         for value in ("real", "forged")
-        if has_fields(message, parse_conditions([f"_headers.x-kind={value}"], is_literal=False))
+        if has_fields(message, parse_conditions([f"_headers.x-kind={value}"]))
     ]
     assert found == [*headers.values()]
     assert "forged" in message

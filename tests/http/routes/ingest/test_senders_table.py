@@ -139,7 +139,7 @@ def test_options_give_one_entry_per_event_which_the_listed_fields_find(master, s
     texts = [f"{path}^=" for path in re.findall("`(.*?)`", row["Who"] + row["What"])]
     for path in re.findall("`(.*?)`", row["When"]):
         texts += [f"{path}>=2026-03-04", f"{path}<2026-03-05"]
-    conditions = parse_conditions(texts, is_literal=False)
+    conditions = parse_conditions(texts)
     messages = [json.loads(line)["message"] for line in master.node.lines]
     assert conditions
     assert [has_fields(message, conditions) for message in messages] == [True] * request.count

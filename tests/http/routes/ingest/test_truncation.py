@@ -28,7 +28,7 @@ def encode(value):
 
 
 def matches(placeholder, *conditions):
-    return has_fields(placeholder.decode(), parse_conditions(conditions, is_literal=False))
+    return has_fields(placeholder.decode(), parse_conditions(conditions))
 
 
 @pytest.mark.parametrize(

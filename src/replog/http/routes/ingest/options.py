@@ -145,7 +145,7 @@ class OptionWarnings:
 def _is_valid_path(path: str) -> bool:
     """Return whether `where` accepts `path`. It refuses query languages, as in `$.events[*]`."""
     try:
-        parse_conditions([f"{path}^="], is_literal=False)
+        parse_conditions([f"{path}^="])
     except ConditionError:
         return False
     return True
