@@ -184,14 +184,15 @@ def _range(text: str, path: str, operator: Operator, bound: str) -> FieldConditi
         example = f"{path}{operator.value}{bare.strip(' =') or 400}"
         reason = "a range needs this bound without quotes or spaces around it"
         raise ConditionError(text, f'{reason}, such as "{example}"')
-    if not is_number_or_time and (number := unformatted_amount(bound)) is not None:
-        example = text.removesuffix(bound) + number
-        raise ConditionError(text, f'a range needs a plain number, such as "{example}"')
     if not is_number_or_time and _AMOUNT_OR_TIME.fullmatch(bound):
+        if (number := unformatted_amount(bound)) is not None:
+            example = text.removesuffix(bound) + number
+            raise ConditionError(text, f'a range needs a plain number, such as "{example}"')
         raise ConditionError(
             text,
             "the bound is neither a number such as 1234.56 nor a time such as 2026-02-01 or "
-            "2026-02-01T09:00+01:00. To compare text, put the bound in double quotes",
+            "2026-02-01T09:00+01:00. Write it in one of those forms. A bound in double quotes is "
+            "text, in whose order 9 comes after 10",
         )
     return FieldCondition(path, bound, (), operator)
 

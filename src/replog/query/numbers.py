@@ -21,11 +21,11 @@ _AMOUNT_WITH_PLUS_PATTERN: Final = re.compile(r"\+(?:0|[1-9][0-9]*+)\.[0-9]{1,4}
 _DECIMAL_TEXT_PATTERN: Final = re.compile(r"[-+]?[0-9.]++(?:[eE][-+][0-9]++)?")
 _FORMATTED_AMOUNT_PATTERN: Final = re.compile(
     r"""
-    (?P<sign>-?) (?: (?:[A-Z]{0,3}\$ | [€£¥₹] | [A-Z]{3}\s) \s? (?P<inner_sign>-?) )?
+    [-(\u2212]? (?: (?:[A-Z]{0,3}\$ | [€£¥₹] | [A-Z]{3}\s) \s? -? )?
     (?P<whole> [1-9][0-9]{0,2} (?P<separator>[,.'_\u2019\s]) (?:[0-9]{2,3}(?P=separator))* [0-9]{3}
              | [0-9]+ )
     (?: (?!(?P=separator)) [.,] (?P<fraction>[0-9]+) )?
-    (?: \s?[$€£¥₹%] | \s[A-Z]{3} )?
+    (?: \s? (?:[$€£¥₹%] | [A-Z]{3}) )? [-)]?
     """,
     re.VERBOSE,
 )
@@ -70,6 +70,6 @@ def unformatted_amount(text: str) -> str | None:
     """
     if (match := _FORMATTED_AMOUNT_PATTERN.fullmatch(text)) is None:
         return None
-    sign = match["sign"] or match["inner_sign"] or ""
+    sign = "-" if re.search("[-(\u2212]", text) else ""
     whole = re.sub(r"\D", "", match["whole"])
     return f"{sign}{whole}.{match['fraction']}" if match["fraction"] else f"{sign}{whole}"

@@ -384,6 +384,11 @@ def test_space_sign_or_quote_that_belongs_to_a_value_is_not_removed(text):
         *((text, "Give it once") for text in ("a|=1,a|=1,a|=2", "a>=1,a>=1", "a!=1,a!=1")),
         ("a>='2026-02-01'", "a>=2026-02-01"),
         *((text, "no wildcards") for text in ("a!=b*", "a!=*b", "a!=b*c", "a!^=b*")),
+        *((text, "as in a^=b, or") for text in ("a=b*", "a==b* ", "a|=c,a|=b*", "a^=b*", "a=b**")),
+        ("a=*", "as in a^=, or"),
+        ("a!=b*", "as in a!^=b, or"),
+        ('"a!"=b*', 'as in "a!"^=b, or'),
+        ("a=*b*", "Use ^= for a prefix, or put the value in double quotes"),
     ],
 )
 def test_senseless_condition_is_refused_with_the_correct_spelling(texts, advice):
@@ -406,6 +411,40 @@ def test_malformed_amount_or_time_as_a_bound_is_refused_unless_quoted(bound):
     assert _refused(_where(f"a>={bound}"))[:2] == ("bad-parameter", "where")
     [condition] = parse_read(_where(f'a>="{bound}"').encode()).search.where
     assert condition.values == (bound,)
+
+
+@pytest.mark.parametrize(
+    ("bound", "number"),
+    {
+        "12,400.00": "12400.00", "1,000": "1000", "1.200,50": "1200.50", "1.234.567": "1234567",
+        "1'200.50": "1200.50", "1 200,5 €": "1200.5", "1,23,456.7": "123456.7", "0,125": "0.125",
+        "-36,99": "-36.99", "$500": "500", "-$5.00": "-5.00", "(500.00)": "-500.00",
+        "500.00-": "-500.00", "\u22125": "-5", "50 EUR": "50", "USD 1,000": "1000", "50%": "50",
+    }.items(),
+)  # fmt: skip
+def test_formatted_amount_as_a_bound_is_refused_with_its_plain_number(bound, number):
+    detail = _refused(_where(f"a>={bound}"))[2]
+    assert f'such as "a>={number}"' in detail
+    assert "quotes" not in detail
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        *('where=a="b*"', 'where=a|="b*"', 'where=a^="b*"', "where=a=b*&where=a=b*"),
+        *("where=a=b*&syntax=literal", "where=a<=b*"),
+    ],
+)
+def test_final_star_is_text_where_no_wildcard_can_be_meant(query):
+    [condition] = parse_read(query.encode()).search.where
+    assert condition.test("b*")
+    assert not condition.test("bc")
+
+
+@pytest.mark.parametrize("value", ["*b", "b*c", "10.0.0.0/8"])
+def test_other_star_or_a_network_is_text(value):
+    [condition] = parse_read(_where(f"a={value}").encode()).search.where
+    assert condition.values == (value,)
 
 
 @pytest.mark.parametrize(
@@ -439,6 +478,57 @@ def test_copy_that_asks_for_exact_text_does_not_count_towards_the_limit():
     texts = [f"k{number}=1" for number in range(17)]
     assert len(parse_read(_where(*2 * texts[:16]).encode()).search.where) == 16
     assert _refused(_where(*texts))[:2] == ("bad-parameter", "where")
+
+
+def test_values_of_one_path_are_one_condition_on_every_page():
+    texts = [f"k{number}=1" for number in range(15)] + [f"a|={number}" for number in range(400)]
+    request = parse_read(_where(*texts).encode())
+    assert len(request.search.where) == 16
+    assert parse_read(request.next_link_query[1:].encode()).search == request.search
+    assert _refused(_where(*texts, "b|=1", "b|=2"))[:2] == ("bad-parameter", "where")
+
+
+TRICKY_TEXTS = ("1.10", "1.1", '"1.10"', "", '"', '""', " a", "a", "=a", "a*", "a,b", "'a'", "null")
+
+
+@pytest.mark.parametrize("operator", ["=", "|=", "!="])
+@pytest.mark.parametrize("value", TRICKY_TEXTS)
+def test_strict_syntax_finds_only_the_text_between_the_quotes(operator, value):
+    query = urlencode({"where": f'a{operator}"{value}"', "syntax": "strict"})
+    [condition] = parse_read(query.encode()).search.where
+    assert list(filter(condition.test, [*TRICKY_TEXTS, None])) == [value]
+
+
+def test_strict_syntax_compares_a_bare_number_by_value_and_trims_nothing():
+    query = _where("a|=1.10", "a|= a") + "&syntax=strict"
+    [condition] = parse_read(query.encode()).search.where
+    assert list(filter(condition.test, TRICKY_TEXTS)) == ["1.10", "1.1", " a"]
+
+
+@pytest.mark.parametrize(
+    ("time", "zone", "expected"),
+    [
+        ("2026-06-02", "America/Los_Angeles", "2026-06-02T07:00Z"),
+        ("2026-12-02T09:30", "America/Los_Angeles", "2026-12-02T17:30Z"),
+        ("2026-12-02T09:30:00.250", "UTC", "2026-12-02T09:30:00.250Z"),
+        ("2026-12-02T09:30Z", "America/Los_Angeles", "2026-12-02T09:30Z"),
+        ("2026-12-02T09:30-01:00", "America/Los_Angeles", "2026-12-02T10:30Z"),
+        *(("2026-06-02", zone, "2026-06-01T16:00Z") for zone in ("%2B08:00", "+08:00", "+08")),
+        ("2026-06-02", "-0330", "2026-06-02T03:30Z"),
+    ],
+)
+def test_zone_applies_to_a_period_that_has_none_on_every_page(time, zone, expected):
+    request = parse_read(f"since={time}&until={time}&zone={zone}&where=a=2026-06".encode())
+    assert request.since_ms == request.until_ms == _ms(datetime.fromisoformat(expected))
+    next_page = parse_read(request.next_link_query[1:].encode())
+    assert (next_page.until_ms, next_page.search) == (request.until_ms, request.search)
+
+
+@pytest.mark.parametrize(
+    "zone", ["", "8", "%2B8", "UTC%2B8", "%2B24:00", "CET", "Mars/Base", "../x"]
+)
+def test_unknown_or_ambiguous_zone_is_refused(zone):
+    assert _refused(f"zone={zone}")[:2] == ("bad-parameter", "zone")
 
 
 def test_literal_syntax_refuses_a_range_without_an_equals_sign():
