@@ -63,6 +63,7 @@ class SyncWrapper:
     acks = _wait(AsyncClient.acks)
     wait_for = _wait(AsyncClient.wait_for)
     get = _wait(AsyncClient.get)
+    count = _wait(AsyncClient.count)
     status = _wait(AsyncClient.status)
     set_consumer = _wait(AsyncClient.set_consumer)
     delete_consumer = _wait(AsyncClient.delete_consumer)
