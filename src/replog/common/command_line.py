@@ -19,7 +19,7 @@ from replog.common.text import mask_url_credentials
 
 _READ_OPTIONS = {
     "from_", "to", "limit", "last", "since", "until", "topic", "by", "contains", "words",
-    "ignore_case", "where", "time", "exact", "o", "column", "json",
+    "ignore_case", "where", "zone", "time", "exact", "o", "column", "json",
 }  # fmt: skip
 
 

@@ -26,7 +26,7 @@ def test_empty_read_without_a_filter_has_no_hint(node, flags):
 
 def test_search_with_matches_has_no_hint(node):
     node.responses = [ScriptedResponse(b'{"id":1,"message":"a"}\n', committed=1)]
-    assert node.run("get", "--where", "by=*").output == "1\ta\n"
+    assert node.run("get", "--where", "by=ann").output == "1\ta\n"
 
 
 @pytest.mark.parametrize("flags", [[], ["--where", "a=1"]])

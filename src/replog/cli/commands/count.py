@@ -2,26 +2,17 @@
 
 from __future__ import annotations
 
-import json
-from datetime import datetime
 from typing import Annotated
 
 import typer
 
-import replog
 from replog.admin.nodes.node_client import Endpoints
-from replog.cli.output import (
-    JsonOption,
-    OutputFormat,
-    OutputOption,
-    entry_id_parser,
-    resolve_format,
-)
-from replog.cli.reading.filters import IgnoreCaseOption, WhereOption, require_text
+from replog.cli.output import JsonOption, entry_id_parser
+from replog.cli.reading.entry_printer import EntryFormatOption, resolve_entry_format
+from replog.cli.reading.filters import IgnoreCaseOption, WhereOption, ZoneOption, require_text
 from replog.cli.reading.positions import parse_period
 from replog.cli.reading.selection import parse_filters, run_read
 from replog.common.exit_codes import ExitCode, fail
-from replog.common.printing import print_note, print_table
 
 
 def count(
@@ -42,10 +33,15 @@ def count(
             help="topic, by, or an interval: second, minute, hour, day, week, month or year.",
         ),
     ] = None,
-    zone: Annotated[
+    split: Annotated[
         str | None,
-        typer.Option("--zone", metavar="NAME", help="The time zone of the intervals, if not UTC."),
+        typer.Option("--split", metavar="FIELD", help="Divide each group by this JSON field."),
     ] = None,
+    sum_path: Annotated[
+        str | None,
+        typer.Option("--sum", metavar="FIELD", help="Also add up the numbers in this JSON field."),
+    ] = None,
+    zone: ZoneOption = None,
     limit: Annotated[
         int | None,
         typer.Option("--limit", metavar="N", min=1, help="Print only the N largest groups."),
@@ -88,11 +84,15 @@ def count(
     ] = None,
     words: Annotated[
         list[str] | None,
-        typer.Option("--words", metavar="WORDS", help="Count only messages with all these words."),
+        typer.Option(
+            "--words",
+            metavar="WORDS",
+            help="Count only messages with all these words. In JSON, only the values are searched.",
+        ),
     ] = None,
     ignore_case: IgnoreCaseOption = False,
     where: WhereOption = None,
-    output: OutputOption = None,
+    output: EntryFormatOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Count the entries that `replog get` would print, in all or by group.
@@ -103,25 +103,34 @@ def count(
     replog count --per topic --since 1d           the busiest topics of the last day
     replog count --per day --zone Europe/Berlin   by the day of storage
     replog count created_at --per month           by the time in a field
+    replog count currency --sum amount            the exact sum for each currency
+    replog count --per day --split user.id        the users of each day
+    replog count action -o csv > actions.csv      for a spreadsheet
     replog count action --json | jq .groups       one JSON object with all counts
 
-    A count is exact, or it fails. An entry counts once for each different value in an array.
+    A count or a sum is exact, or it fails. An entry counts once for each different value in an
+    array. With --split, a row with an empty last cell has the entries that lack that field.
     """
-    output_format = resolve_format(output, as_json=as_json)
+    from replog.cli.reading.count_printer import print_counts
+    from replog.client.reading.counts import CountQuestion
+
+    output_format = resolve_entry_format(output, as_json=as_json)
     if first is not None and since is not None:
         fail("use only one of --from and --since", ExitCode.USAGE)
-    period = parse_period(since, until)
-    filters = parse_filters(topic, by, contains, words, where or [], ignore_case=ignore_case)
-    for name, text in {"FIELD": field, "--per": per, "--zone": zone}.items():
+    period = parse_period(since, until, zone)
+    filters = parse_filters(topic, by, contains, words, where or [], zone, ignore_case=ignore_case)
+    for name, text in {"FIELD": field, "--per": per, "--split": split, "--sum": sum_path}.items():
         if text is not None:
             require_text(name, text)
     try:
+        question = CountQuestion(field, per, split, sum_path, limit)
         counts = run_read(
             endpoints,
             lambda node: node.client.count(
                 field,
                 per=per,
-                zone=zone,
+                split=split,
+                sum=sum_path,
                 limit=limit,
                 from_=first,
                 to=to,
@@ -133,33 +142,4 @@ def count(
         )
     except ValueError as error:
         fail(str(error), ExitCode.USAGE)
-    if output_format in {OutputFormat.JSON, OutputFormat.JSONL}:
-        _print_json(counts)
-    elif field is None and per is None:
-        print(counts.total)
-    else:
-        _print_groups(counts, has_header=output_format is OutputFormat.TABLE)
-    if counts.trimmed:
-        print_note("older entries were trimmed, and are not counted")
-
-
-def _print_json(counts: replog.Counts) -> None:
-    import msgspec
-
-    from replog.client.reading.counts import format_group_value
-
-    groups = []
-    for value, number in counts.groups:
-        text = format_group_value(value)
-        encoded = json.dumps(text) if isinstance(value, str | datetime) else text
-        groups.append({"value": msgspec.Raw(encoded), "count": number})
-    print(msgspec.json.encode({**msgspec.structs.asdict(counts), "groups": groups}).decode())
-
-
-def _print_groups(counts: replog.Counts, *, has_header: bool) -> None:
-    from replog.client.reading.counts import format_group_value
-
-    rows = ((str(number), format_group_value(value)) for value, number in counts.groups)
-    print_table(("ENTRIES", "VALUE"), rows, numbers=frozenset({"ENTRIES"}), has_header=has_header)
-    if counts.missing:
-        print_note(f"entries without such a value: {counts.missing:,} of {counts.total:,}")
+    print_counts(counts, question, output_format)

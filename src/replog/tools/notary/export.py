@@ -57,6 +57,7 @@ def write_export(
     request: str,
     omissions: Sequence[str],
     period: range,
+    zone: str | None = None,
 ) -> ExportSummary:
     """Write an export of `leaves`, with their proofs, to the new directory `path`.
 
@@ -69,6 +70,7 @@ def write_export(
         omissions: the requested parts that the caller could not supply.
         period: the ids that were stored in the period. The README names the entries outside it,
             which can only be the first and the last.
+        zone: the time zone of the dates and clocks in `request`, for the README. None is UTC.
 
     Raises:
         TamperingError: an entry is not the one that was signed, or has a duplicate key.
@@ -121,12 +123,13 @@ def write_export(
             earliest = prover.earliest_checkpoint(last.id, last.data)
             checkpoint = earliest if earliest.is_cosigned else checkpoint
         prover.warn_unless_cosigned(last.id, checkpoint)
+        readme = _render_readme(summary, request, zone, checkpoint.origin, period)
         for name, data in {
             "first.tlog-proof": prover.proof(first.id, first.data, checkpoint).encode(),
             "last.tlog-proof": prover.proof(last.id, last.data, checkpoint).encode(),
             "csv-version.txt": b"%d\n" % verify.CSV_VERSION,
             "verify.py": files("replog.tools.notary").joinpath("verify.py").read_bytes(),
-            "README.txt": _render_readme(summary, request, checkpoint.origin, period).encode(),
+            "README.txt": readme.encode(),
         }.items():
             replace_file(PosixFilesystem(), join(directory, name), data)
     return summary
@@ -170,7 +173,9 @@ def _omitted_entry_lines(tree: Tree, start: int, stop: int) -> Iterator[bytes]:
         start += count
 
 
-def _render_readme(summary: ExportSummary, request: str, origin: str, period: range) -> str:
+def _render_readme(
+    summary: ExportSummary, request: str, zone: str | None, origin: str, period: range
+) -> str:
     neighbours = "".join(
         _NEIGHBOUR.format(entry_id=entry_id)
         for entry_id in sorted({summary.first_id, summary.last_id})
@@ -185,6 +190,7 @@ def _render_readme(summary: ExportSummary, request: str, origin: str, period: ra
     return _README.format(
         summary=summary,
         request=readable(request),
+        zone=zone or "UTC",
         neighbours=neighbours,
         warning=warning,
         origin=origin,
@@ -202,7 +208,8 @@ Entries:   {summary.count}, from number {summary.first_id} to number {summary.la
 {neighbours}
 The period (--since and --until) and the column "time" mean the time of storage in the log. An event
 may have happened much earlier, for example if it was imported. Its own time is in its message.
-The period excludes its end, and a date means 00:00 UTC.
+The period excludes its end, and a date means 00:00.
+A date or a clock without a time zone, in the request or in a message, was read in {zone}.
 {warning}
 FILES
 
