@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from replog.node.reading.counts import COUNTS_MAX, COUNTS_PER_NAME_MAX, Counts
-from replog.query.groups import VALUE_CHARS_MAX, Tally, TooManyGroupsError
 
 
 @pytest.mark.anyio
@@ -25,13 +24,3 @@ async def test_few_counts_run_at_once_and_one_name_cannot_take_all_slots():
     may_end.set()
     await asyncio.gather(*tasks)
     assert sorted(running) == sorted(names)
-
-
-def test_full_tally_takes_known_values_and_is_unchanged_by_a_new_one():
-    largest = "x" * VALUE_CHARS_MAX
-    tally = Tally()
-    for _ in range(2):
-        tally.add(Tally(1, 0, {largest: 1}))
-    with pytest.raises(TooManyGroupsError):
-        tally.add(Tally(2, 0, {largest: 1, "y": 1}))
-    assert (tally.total, list(tally.groups.values())) == (2, [2])

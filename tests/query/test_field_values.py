@@ -1,44 +1,42 @@
 """The fast way to the values at a path finds what a search finds, also in odd messages."""
 
+import json
 from random import Random
 
 import pytest
 
-from replog.query.field_values import values_at
-from replog.query.groups import Grouping, tally_values
+from replog.query.field_conditions import JsonNumber
+from replog.query.field_values import to_json_value, values_at
 from replog.query.json_matching import decode_document, has_value
-
-SCALARS = [
-    *("1", "1.0", "1e0", '"1"', '"1e0"', "true", '"true"', "null", "-0.0", "-0", "1e9999", '""'),
-    *("9" * 5000, '"é"', r'"\u00e9"', r'"\ud83d"', "NaN", '"NaN"', "-Infinity"),
-]
-KEYS = ['"a"', '"a"', '"b"', '"a.b"', r'"\u0061"', '"b.a"', '"0"', r'"q\""']
-MALFORMED = [
-    *("text", "7", "null", '{"a":1', '{"a":1} x', '{"a":1,}', '\ufeff{"a":1}'),
-    *(f'{{"a":1,"c":{rest}}}' for rest in (r'"\x"', "01", '"\t"', "[1,]", "tru", r'"\u12"', "1.")),
-]
-NESTED = "[" * 5000 + "1" + "]" * 5000
-DEEP = [f'{{"a":{NESTED}}}', f'{{"c":{NESTED},"a":1}}']
+from tests.query.odd_json import odd_messages
 
 
-def random_json(random, depth=0):
-    kind = random.random() + 0.2 * depth
-    if kind > 1 or (depth and random.random() < 0.3):
-        return random.choice(SCALARS)
-    children = [random_json(random, depth + 1) for _ in range(random.randrange(4))]
-    if kind > 0.8:
-        return f"[{','.join(children)}]"
-    return "{" + ",".join(f"{random.choice(KEYS)}: {child}" for child in children) + "}"
+def describe(value):
+    if isinstance(value, JsonNumber):
+        return f"number {'0' if value == '-0' else value}"
+    return f"object {bool(value)}" if isinstance(value, tuple) else repr(value)
 
 
-@pytest.mark.parametrize("path", ["a", "a.b", "a.b.a", "b.a.b.a.b", "a.0", 'q"', "absent"])
-def test_groups_are_those_of_the_values_that_a_search_tests(path):
-    random = Random(path)
-    messages = [*(random_json(random) for _ in range(1500)), *MALFORMED, *DEEP]
-    searched = [[] for _ in messages]
-    for message, values in zip(messages, searched, strict=True):
-        has_value(decode_document(message), path, values.append)
-    tally = tally_values(values_at(path, messages), Grouping(path))
-    assert tally == tally_values(searched, Grouping(path))
-    assert set(map(type, tally.groups)) <= {str}  # The cache cannot store a subclass.
-    assert bool(tally.groups) == (path != "absent")
+@pytest.mark.parametrize(
+    "paths",
+    [
+        *([path] for path in ("a", "a.b", "a.b.a", "b.a.b.a.b.a", "a.0", 'q"')),
+        ["a", "b", "@original.a", "absent"],
+        ["a.a", "a.b", "b.a"],
+        ["a", "a.b"],
+        ["a.0", "b", "b.0"],
+    ],
+    ids=",".join,
+)
+def test_values_are_those_that_a_search_tests(paths):
+    messages = odd_messages(Random(str(paths)), 1500)
+    messages += [f"{{{json.dumps(path)}:1}}" for path in paths]
+    found_by_path = values_at(paths, messages)
+    for path, found in zip(paths, found_by_path, strict=True):
+        for message, value in zip(messages, found, strict=True):
+            searched = []
+            has_value(decode_document(message), path, searched.append)
+            scalars = value if isinstance(value, tuple) else [value]
+            assert set(map(type, scalars)) <= {str, bytes}  # The cache cannot store a subclass.
+            decoded = map(to_json_value, scalars)
+            assert sorted(map(describe, decoded)) == sorted(map(describe, searched)), message

@@ -9,6 +9,10 @@ instants          parses and compares ISO times and Unix times
 zones             the offsets of time zones, by their names
 words             splits the value of the parameter `words`
 topic_filter      selects entries by topic names and prefixes
-field_values      finds the values at one path in many messages
+field_values      finds the values at a few paths in many messages
 groups            the groups of a count: values, topics, authors and intervals
+sums              adds up the numbers in a field exactly
+tallies           adds up the counts and sums of groups, within limits
+columns           remembers one value for each entry of a block
+column_filters    tests the values of many entries for a condition
 """

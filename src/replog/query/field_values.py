@@ -1,4 +1,4 @@
-"""Find the values at one path in many JSON messages.
+"""Find the values at a few paths in many JSON messages.
 
 PURE. The values are those that `json_matching.has_value` finds. msgspec skips the other fields,
 which is many times faster, and every message that it refuses is left to `has_value`.
@@ -7,9 +7,10 @@ which is many times faster, and every message that it refuses is left to `has_va
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -18,39 +19,109 @@ from replog.query.field_conditions import (
     PREFIX_OPERATORS,
     FieldCondition,
     JsonNumber,
+    JsonValue,
 )
 from replog.query.json_matching import decode_document, has_value
 
-_TYPED_KEYS_MAX: Final = 4
+type Scalar = str | bytes
+"""A string, or the JSON text of any other value. Python would take 1 and True for the same key."""
+
+type FieldValue = Scalar | tuple[Scalar, ...]
+"""The one value at a path, or a tuple if there are none or several, in any order."""
+
+ABSENT: Final = ()
+
+EMPTY_OBJECT: Final = b"{}"
+OTHER_OBJECT: Final = b"{...}"
+"""No condition or group depends on the members of an object, only on whether it has any."""
+
+_KEYWORD_TEXTS: Final[dict[object, bytes]] = {True: b"true", False: b"false", None: b"null"}
+_NON_NUMBERS: Final[dict[bytes, JsonValue]] = {
+    b"true": True,
+    b"false": False,
+    b"null": None,
+    EMPTY_OBJECT: (),
+    OTHER_OBJECT: (("", None),),
+}
+
+_TYPED_KEYS_MAX: Final = 5
 """A path can be split into dotted keys in many ways, and each of them needs a type."""
 
 _ESCAPE_IN_ORIGINAL_KEY: Final = re.compile(r"\\u00(?:40|6|72)")
 """Matches the escape of each character of `ORIGINAL_KEY`. JSON libraries rarely write those."""
 
 
-class _Value:
-    """Stands for any JSON value. msgspec passes the value of such a type to a hook."""
-
-
-_ANY_VALUE: Final = _Value()
+_MARKERS: Final = tuple(type("Marker", (), {}) for _ in range(40))
+"""The type of the values at each path of one pass. msgspec passes such values to a hook."""
+_MARKED: Final = {marker: marker() for marker in _MARKERS}
 
 _REFUSED: Final = object()
 """Stands for the values of a message that msgspec cannot decode."""
 
 
-def values_at(path: str, messages: Iterable[str]) -> list[object]:
-    """Return the value at `path` in each message, or a list if it has none or several.
+def values_at(paths: Sequence[str], messages: Sequence[str]) -> list[list[FieldValue]]:
+    """Return, for each of the different `paths`, its value in each message.
 
-    A number is an `int` or a `JsonNumber`, and an object is a dict or a tuple.
+    The number -0 may be returned as 0.
     """
-    messages = list(messages)
-    values = _quick_values_at(path, messages)
-    for position, value in enumerate(values):
-        if value is _REFUSED:
-            found: list[object] = []
-            has_value(decode_document(messages[position]), path, found.append)
-            values[position] = found[0] if len(found) == 1 else found
-    return values
+    if _type_of(tuple(paths)) is None:
+        found_by_path = [_quick_values_at((path,), messages, str.encode)[0] for path in paths]
+    else:
+        found_by_path = _quick_values_at(tuple(paths), messages, str.encode)
+    refused: defaultdict[int, dict[str, list[object]]] = defaultdict(dict)
+    for path, found in zip(paths, found_by_path, strict=True):
+        if set(map(type, found)) <= {str, bytes, type(ABSENT)}:
+            continue
+        for position, value in enumerate(found):
+            if type(value) is int:
+                found[position] = b"%d" % value
+            elif type(value) is list:
+                found[position] = _to_field_value(value)
+            elif value is _REFUSED:
+                refused[position][path] = found
+            elif value is not ABSENT:
+                found[position] = _to_scalar(value)
+    for position, unfinished in refused.items():
+        document = decode_document(messages[position])
+        for path, found in unfinished.items():
+            values: list[object] = []
+            has_value(document, path, values.append)
+            found[position] = _to_field_value(values)
+    return cast("list[list[FieldValue]]", found_by_path)
+
+
+def _to_field_value(array: list[object]) -> FieldValue:
+    scalars = tuple(map(_to_scalar, _elements(array)))
+    return scalars[0] if len(scalars) == 1 else scalars
+
+
+def _elements(array: list[object]) -> Iterator[object]:
+    """Yield the elements of arrays of any depth, in any order."""
+    pending = array.copy()
+    while pending:
+        value = pending.pop()
+        if isinstance(value, list):
+            pending += value
+        else:
+            yield value
+
+
+def _to_scalar(value: object) -> Scalar:
+    """Convert a value from msgspec or from `decode_document`, which is not an array."""
+    if type(value) is str or type(value) is bytes:
+        return value
+    if type(value) is int or type(value) is JsonNumber:
+        return str(value).encode()
+    if isinstance(value, dict | tuple):
+        return OTHER_OBJECT if value else EMPTY_OBJECT
+    return _KEYWORD_TEXTS[value]
+
+
+def to_json_value(scalar: Scalar) -> JsonValue:
+    """Return `scalar` in the form that `FieldCondition.test` takes."""
+    if isinstance(scalar, str):
+        return scalar
+    return _NON_NUMBERS[scalar] if scalar in _NON_NUMBERS else JsonNumber(scalar.decode())
 
 
 def may_have_original(messages: Iterable[str]) -> bool:
@@ -78,7 +149,7 @@ def _either(first: bool | None, second: bool | None) -> bool | None:  # noqa: FB
     return None if first is None or second is None else False
 
 
-def _quick_findings(condition: FieldCondition, messages: Iterable[str]) -> list[bool | None]:
+def _quick_findings(condition: FieldCondition, messages: Sequence[str]) -> list[bool | None]:
     """Return whether a value at the path passes the test of `condition`, or None if unknown."""
     test = condition.test
     tests_spelling = condition.operator in PREFIX_OPERATORS
@@ -91,51 +162,80 @@ def _quick_findings(condition: FieldCondition, messages: Iterable[str]) -> list[
         return None
 
     def result(value: object) -> bool | None:
+        if value is ABSENT:
+            return False
         outcomes = set(map(passes, value)) if isinstance(value, list) else {passes(value)}
         if True in outcomes:
             return True
         return None if None in outcomes else False
 
-    return list(map(result, _quick_values_at(condition.path, messages)))
+    [values] = _quick_values_at((condition.path,), messages, JsonNumber)
+    return list(map(result, values))
 
 
-def _quick_values_at(path: str, messages: Iterable[str]) -> list[object]:
-    """Like `values_at`, but return `_REFUSED` for each message that would take long."""
-    values: list[object] = []
+def _quick_values_at(
+    paths: tuple[str, ...], messages: Sequence[str], parse_float: Callable[[str], object]
+) -> list[list[object]]:
+    """Return for each path what msgspec finds in each message, or `ABSENT` or `_REFUSED`.
 
-    def collect(_: type, value: object) -> _Value:
+    Several values at one path are returned as a list.
+    """
+    found_by_marker: dict[type, list[object]] = {
+        marker: [ABSENT] * len(messages) for marker in _MARKERS[: len(paths)]
+    }
+    position = 0
+
+    def collect(marker: type, value: object) -> object:
         """Unlike a decoded field, this sees every value of a key that occurs twice."""
-        values.append(value)
-        return _ANY_VALUE
+        found = found_by_marker[marker]
+        earlier = found[position]
+        if earlier is ABSENT:
+            found[position] = value
+        elif isinstance(earlier, list):
+            earlier.append(value)
+        else:
+            found[position] = [earlier, value]
+        return _MARKED[marker]
 
-    decode = msgspec.json.Decoder(_type_of(path), dec_hook=collect, float_hook=JsonNumber).decode
+    decode = msgspec.json.Decoder(_type_of(paths), dec_hook=collect, float_hook=parse_float).decode
     for position, message in enumerate(messages):
         try:
             decode(message)
         except msgspec.DecodeError, ValueError, RecursionError:
-            values[position:] = [_REFUSED]
-        if len(values) != position + 1:
-            values[position:] = [values[position:]]
-    return values
+            for found in found_by_marker.values():
+                found[position] = _REFUSED
+    return list(found_by_marker.values())
 
 
 @lru_cache(maxsize=256)
-def _type_of(path: str) -> type | None:
-    """Return the type of an object with `path`, or None, which makes msgspec refuse all objects."""
-    keys = path.split(".")
-    if len(keys) > _TYPED_KEYS_MAX or any(key.isdecimal() for key in keys):
-        return None
-    types: dict[str, object] = {path: _Value}
-    for count in range(1, len(keys)):
-        if (inner := _type_of(".".join(keys[count:]))) is None:
+def _type_of(paths: tuple[str, ...]) -> type | None:
+    """Return the type of an object with `paths`, or None, which makes msgspec refuse it."""
+    for path in paths:
+        keys = path.split(".")
+        if len(keys) > _TYPED_KEYS_MAX or any(key.isdecimal() for key in keys):
             return None
-        types[".".join(keys[:count])] = inner | list[inner] | None  # type: ignore[valid-type]
-    keys_by_name = {f"key_{number}": key for number, key in enumerate(types)}
-    fields = [(name, types[key], None) for name, key in keys_by_name.items()]
     try:
-        struct = msgspec.defstruct("Fields", fields, rename=keys_by_name, gc=False)
-    except ValueError:  # msgspec takes no key with a quote or a control character.
+        struct = _define_struct(dict(zip(paths, _MARKERS[: len(paths)], strict=True)))
+    except ValueError:
         return None
     # msgspec inspects a type on first use, and crashes if two threads do that at once.
     msgspec.json.Decoder(struct)
     return struct
+
+
+def _define_struct(markers_by_path: dict[str, type]) -> type:
+    """Raises: ValueError, if a path continues another, or has a quote or a control character."""
+    inner_markers: defaultdict[str, dict[str, type]] = defaultdict(dict)
+    for path, marker in markers_by_path.items():
+        keys = path.split(".")
+        for count in range(1, len(keys)):
+            inner_markers[".".join(keys[:count])][".".join(keys[count:])] = marker
+    if not inner_markers.keys().isdisjoint(markers_by_path):
+        raise ValueError("a key cannot have two types")
+    types: dict[str, object] = dict(markers_by_path)
+    for key, markers in inner_markers.items():
+        inner = _define_struct(markers)
+        types[key] = inner | list[inner] | None  # type: ignore[valid-type]
+    keys_by_name = {f"key_{number}": key for number, key in enumerate(types)}
+    fields = [(name, types[key], None) for name, key in keys_by_name.items()]
+    return msgspec.defstruct("Fields", fields, rename=keys_by_name, gc=False)

@@ -1,45 +1,38 @@
 """The groups of a count: values of a field, topics, authors or calendar intervals.
 
-PURE. Two values are in one group if a search for one of them finds the other: `100`, `1e2` and
-`"100.00"` are the group `100`. A group's key is therefore just text, which is a number or a keyword
-in its plain form, or else stands for exactly that string. An interval's key is its Unix time.
+PURE. As in PostgreSQL's jsonb, a string is grouped by its exact text and a number by its value.
 """
 
 from __future__ import annotations
 
 import json
 from bisect import bisect_left
-from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from functools import lru_cache
-from itertools import filterfalse
-from operator import itemgetter
-from typing import Final, cast
+from typing import Final
 
 from replog.query.field_conditions import JsonNumber, time_in_seconds
-from replog.query.numbers import plain_form, plain_form_of_string
+from replog.query.field_values import ABSENT, FieldValue, Scalar, to_json_value
+from replog.query.numbers import plain_form
 
 GROUPS_MAX: Final = 100_000
 VALUE_CHARS_MAX: Final = 8 * 1024 * 1024
-"""The limits of one tally, and so of a count's memory and of its response."""
+"""The limits of one tally, and so of a count's memory and of its response.
+
+A tally of a single entry may exceed them, so that one entry cannot block all later pages.
+"""
 
 METADATA_NAMES: Final = ("topic", "by")
 _SHORT_INTERVALS_S: Final = {"second": 1, "minute": 60, "hour": 3600}
 INTERVALS: Final = (*_SHORT_INTERVALS_S, "day", "week", "month", "year")
 
-_KEYWORDS: Final[Mapping[object, str]] = {
-    **dict.fromkeys((True, "true", "True", "TRUE"), "true"),
-    **dict.fromkeys((False, "false", "False", "FALSE"), "false"),
-    **dict.fromkeys((None, "null"), "null"),
-}
+type GroupKey = str | bytes | int
+"""A string, the JSON text of a keyword or of a number in plain form, or an interval's Unix time."""
 
-type GroupKey = str | int
-
-
-class TooManyGroupsError(Exception):
-    """The groups exceed `GROUPS_MAX` or `VALUE_CHARS_MAX`."""
+type EntryGroups = GroupKey | tuple[GroupKey, ...]
+"""The one group of an entry, or a tuple if it has none or several different ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,52 +49,56 @@ class Grouping:
     per: str | None = None
     zone: tzinfo = UTC
 
-    def count_scalars(self, values: Sequence[object]) -> Counter[GroupKey | None]:
-        """Count values at `path` by group, or under None if they have none.
+    @property
+    def has_groups(self) -> bool:
+        return self.path is not None or self.per is not None
 
-        They must have one type, because Python takes 1 and True for one key.
-        """
-        if self.per is None and type(values[0]) is int:  # An integer is in its plain form.
-            return Counter(map(str, values))
-        keys = Counter[GroupKey | None]()
-        if self.per is None:
-            for value, count in Counter(values).items():
-                key = _value_key(value)
-                keys[key] = keys.get(key, 0) + count
-        else:
-            times = sorted(time_s for time_s in map(self._time_of, values) if time_s is not None)
-            keys[None] = len(values) - len(times)
-            self._count_times(times, keys)
-        return keys
+    def intervals_of_values(self, values: Sequence[FieldValue]) -> list[EntryGroups]:
+        """Return the intervals of the times in each of `values`."""
+        scalars = {value for value in values if not isinstance(value, tuple)}
+        arrays = [value for value in values if isinstance(value, tuple)]
+        scalars.update(*arrays)
+        times = {scalar: time_of(scalar, self.zone) for scalar in scalars}
+        ordered = sorted({time_s for time_s in times.values() if time_s is not None})
+        starts: dict[float | None, EntryGroups] = {None: ABSENT}
+        starts.update(zip(ordered, self.intervals_of_times(ordered), strict=True))
+        return [
+            _union(starts[times[scalar]] for scalar in value)
+            if isinstance(value, tuple)
+            else starts[times[value]]
+            for value in values
+        ]
 
-    def key_of(self, value: object) -> GroupKey | None:
-        """Return the group of a value at `path`, which is not an array, or None if it has none."""
-        if self.per is None:
-            return _value_key(value)
-        return None if (time_s := self._time_of(value)) is None else self._interval_key(time_s)
+    def intervals_of_times(self, times_s: Sequence[float]) -> list[EntryGroups]:
+        """Return the interval of each of the ascending times. A run needs only a few lookups."""
+        assert self.per in INTERVALS, self.per
+        intervals: list[EntryGroups] = []
+        length_s = _SHORT_INTERVALS_S.get(self.per)
+        while (first := len(intervals)) < len(times_s):
+            interval = self._interval_of(times_s[first])
+            stop = len(times_s)
+            if not isinstance(interval, int):
+                stop = first + 1
+            elif length_s is not None:
+                stop = bisect_left(times_s, interval + length_s, first + 1)
+            if stop > first + 1 and self._interval_of(times_s[stop - 1]) != interval:
+                stop = self._end_of_run(times_s, interval, first + 1, stop - 1)
+            intervals += [interval] * (stop - first)
+        return intervals
 
-    def _time_of(self, value: object) -> float | None:
-        if not isinstance(value, str):
-            return time_in_seconds(str(value)) if isinstance(value, int) else None
-        return time_in_seconds(value, self.zone)
+    def _end_of_run(
+        self, times_s: Sequence[float], interval: EntryGroups, low: int, high: int
+    ) -> int:
+        def is_beyond(time_s: float) -> bool:
+            return self._interval_of(time_s) != interval
 
-    def _count_times(self, times: Sequence[float], keys: Counter[GroupKey | None]) -> None:
-        """Add the sorted `times` to `keys`. A run within one interval needs only two lookups."""
-        if not times:
-            return
-        key = self._interval_key(times[0])
-        if len(times) == 1 or (key is not None and key == self._interval_key(times[-1])):
-            keys[key] += len(times)
-            return
-        middle = len(times) // 2
-        self._count_times(times[:middle], keys)
-        self._count_times(times[middle:], keys)
+        return bisect_left(times_s, x=True, lo=low, hi=high, key=is_beyond)
 
-    def _interval_key(self, time_s: float) -> int | None:
+    def _interval_of(self, time_s: float) -> EntryGroups:
         try:
             return self.interval_start(int(time_s))
         except ValueError, OverflowError:  # In this zone, the year is 0 or 10000.
-            return None
+            return ABSENT
 
     def interval_start(self, time_s: int) -> int:
         """Return the Unix time at which the interval of `time_s` starts."""
@@ -110,22 +107,24 @@ class Grouping:
         if (length_s := _SHORT_INTERVALS_S.get(self.per)) is None:
             return _start_of_days(clock.date(), self.per, self.zone)
 
+        # Short intervals count elapsed time, so an hour that the clocks repeat occurs twice.
+        start_s = time_s - (60 * clock.minute + clock.second) % length_s
+        if start_s == time_s or self.zone is UTC:
+            return start_s
+
         def has_same_offset(earlier_s: int) -> bool:
             return datetime.fromtimestamp(earlier_s, self.zone).utcoffset() == clock.utcoffset()
 
-        # Short intervals count elapsed time, so an hour that the clocks repeat occurs twice.
-        start_s = time_s - (60 * clock.minute + clock.second) % length_s
         if has_same_offset(start_s):
             return start_s
         # The clocks moved by a part of the interval, which then starts at that change.
         return start_s + bisect_left(range(start_s, time_s), x=True, key=has_same_offset)
 
-    def to_json(self, key: GroupKey) -> str:
+    def to_json(self, key: GroupKey) -> str | bytes:
         """Return the value of a group as JSON."""
         if isinstance(key, int):
             return f'"{datetime.fromtimestamp(key, self.zone).isoformat()}"'
-        is_literal = key in _KEYWORDS or plain_form_of_string(key) == key
-        return key if is_literal and self.path is not None else json.dumps(key)
+        return json.dumps(key) if isinstance(key, str) else key
 
 
 @lru_cache(maxsize=4096)
@@ -142,76 +141,40 @@ def _start_of_days(day: date, per: str, zone: tzinfo) -> int:
     return start_s
 
 
-def _value_key(value: object) -> str | None:
+def time_of(scalar: Scalar, zone: tzinfo) -> float | None:
+    """Return the time in `scalar` in whole seconds, or None if it is no time."""
+    return time_in_seconds(scalar if isinstance(scalar, str) else scalar.decode(), zone)
+
+
+def groups_of_values(values: Sequence[FieldValue]) -> Sequence[EntryGroups]:
+    """Return the groups of each of `values`. Most values are their own keys."""
+    others = [
+        value
+        for value in set(values)
+        if type(value) is not str and not (type(value) is bytes and value.isdigit())
+    ]
+    if not others:
+        return values
+    groups = {value: _groups_of(value) for value in others}
+    return list(map(groups.get, values, values, strict=True))
+
+
+def _groups_of(value: FieldValue) -> EntryGroups:
     """An object has no group. Nor has NaN, which stands for a missing value."""
-    if isinstance(value, JsonNumber):
-        return None if value == "NaN" else str(plain_form(value) or value)
     if isinstance(value, str):
-        return _KEYWORDS.get(value) or plain_form_of_string(value) or value
-    if value is None or isinstance(value, bool):
-        return _KEYWORDS[value]
-    return str(value) if isinstance(value, int) else None
+        return value
+    if isinstance(value, tuple):
+        return _union(map(_groups_of, value))
+    decoded = to_json_value(value)
+    if isinstance(decoded, tuple) or decoded == "NaN":
+        return ABSENT
+    if not isinstance(decoded, JsonNumber):
+        return value
+    plain = plain_form(decoded)
+    # A client could not read Infinity or 1e9999999999 as a number, so they are given as strings.
+    return value.decode() if plain is None else plain.encode()
 
 
-@dataclass(slots=True)
-class Tally:
-    """The counts of some entries. Those of other entries can be added.
-
-    Attributes:
-        missing: the entries that are in no group.
-        value_chars: the length of all keys that `add` has added.
-    """
-
-    total: int = 0
-    missing: int = 0
-    groups: dict[GroupKey, int] = field(default_factory=dict)
-    value_chars: int = 0
-
-    def add(self, other: Tally) -> None:
-        """Raises: TooManyGroupsError, and then changes nothing."""
-        groups = self.groups
-        new_keys = list(filterfalse(groups.__contains__, other.groups))
-        value_chars = self.value_chars + sum(map(len, map(str, new_keys)))
-        if len(groups) + len(new_keys) > GROUPS_MAX or value_chars > VALUE_CHARS_MAX:
-            raise TooManyGroupsError
-        for key, count in other.groups.items():
-            groups[key] = groups.get(key, 0) + count
-        self.total += other.total
-        self.missing += other.missing
-        self.value_chars = value_chars
-
-    def ordered_groups(self, grouping: Grouping) -> list[tuple[GroupKey, int]]:
-        """Return the earliest intervals first, or the largest groups, with ties by their text."""
-        groups = sorted(self.groups.items(), key=itemgetter(0))
-        if grouping.per not in INTERVALS:
-            groups.sort(key=itemgetter(1), reverse=True)
-        return groups
-
-
-def tally_values(values: Sequence[object], grouping: Grouping) -> Tally:
-    """Count entries by one value each. An array counts once in each group of its elements."""
-    keys = Counter[GroupKey | None]()
-    kinds = set(map(type, values))
-    for kind in kinds:
-        same = values if len(kinds) == 1 else [value for value in values if type(value) is kind]
-        if kind is list:
-            for array in same:
-                found = set(map(grouping.key_of, _elements(array))) - {None}
-                keys.update(found or [None])
-        elif kind in {dict, tuple}:
-            keys[None] += len(same)
-        else:
-            keys.update(grouping.count_scalars(same))
-    missing = keys.pop(None, 0)
-    return Tally(len(values), missing, cast("Counter[GroupKey]", keys))
-
-
-def _elements(array: object) -> Iterator[object]:
-    """Yield the elements of arrays of any depth, in any order."""
-    pending = [array]
-    while pending:
-        value = pending.pop()
-        if isinstance(value, list):
-            pending += value
-        else:
-            yield value
+def _union(groups_of_elements: Iterable[EntryGroups]) -> EntryGroups:
+    keys = tuple({key for key in groups_of_elements if not isinstance(key, tuple)})
+    return keys[0] if len(keys) == 1 else keys

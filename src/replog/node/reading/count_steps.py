@@ -1,26 +1,25 @@
-"""The steps of a count, which read entries and put them into groups. Any thread may run them.
+"""Read what a count needs from the log, a little at a time. Any thread may use it.
 
-A step that `is_yielding` is short and releases the GIL often, as that of a search does.
+Each function reads the first few of the ascending `ids`, and at least one. It raises
+`DamagedLogError` if the entries are trimmed or fail verification.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from datetime import datetime
 from functools import cache
-from operator import attrgetter
-from time import sleep, thread_time
+from itertools import repeat
 from typing import Final
 
 import msgspec
 
 from replog.core.types import EntryId
-from replog.query.field_values import values_at
-from replog.query.groups import METADATA_NAMES, Grouping, Tally, tally_values
+from replog.query.field_values import ABSENT
+from replog.query.groups import METADATA_NAMES, EntryGroups, Grouping
 from replog.query.topic_filter import MATCH_ALL_FILTER
 from replog.storage.format.entry_metadata import NO_METADATA, MetadataFields
-from replog.storage.format.lines import parse_time
 from replog.storage.format.trailers import trailers_with_topics
 from replog.storage.log import Log
 from replog.storage.reading.lookup import batches_at, parse_errors_as_damage
@@ -32,14 +31,17 @@ from replog.storage.search.search import (
     split_into_pieces,
 )
 
-STEP_CPU_S: Final = 0.008
-"""A step that does not yield reads for about this long, to save switches between threads."""
-
-MESSAGES_PER_YIELD: Final = 100
-INTERVALS_PER_READ: Final = 8
-
 DENSE_SPACING_MAX: Final = 8
 """Entries that are on average farther apart are read by id."""
+
+FEW_ENTRIES: Final = 128
+"""This many entries are read by id, because a scan would read many more."""
+
+DECODED_BYTES: Final = 128 * 1024
+"""The messages in this many bytes are decoded in under 1 ms."""
+
+LONG_INTERVAL_ENTRIES: Final = 512
+"""From this many entries on, a bisection finds the end of an interval faster than a scan."""
 
 
 class _Line(msgspec.Struct, frozen=True, gc=False):
@@ -55,66 +57,25 @@ class _Metadata(msgspec.Struct, frozen=True, gc=False):
     time: str = ""
 
 
+class _Batch(msgspec.Struct, frozen=True, gc=False):
+    last: int
+    time: str
+
+
+class _TrailerLine(msgspec.Struct, frozen=True, gc=False):
+    """A stored line. One that is no trailer has the default."""
+
+    batch: _Batch | None = None
+
+
+_decode_trailers: Final = msgspec.json.Decoder(_TrailerLine).decode_lines
 _decode_lines: Final = msgspec.json.Decoder(_Line).decode_lines
 _decode_metadata: Final = msgspec.json.Decoder(_Metadata).decode_lines
 
 
-def count_ids(
-    tally: Tally, log: Log, ids: Sequence[EntryId], grouping: Grouping, *, is_yielding: bool
-) -> None:
-    """Add the first few of `ids` to `tally`, and at least one.
-
-    Raises:
-        DamagedLogError: the entries are trimmed or fail verification.
-        TooManyGroupsError: `tally` is full.
-    """
-    deadline = thread_time() + STEP_CPU_S
-    while ids:
-        part = _count_one_read(log, ids, grouping, is_yielding=is_yielding)
-        tally.add(part)
-        ids = ids[part.total :]
-        if is_yielding or thread_time() >= deadline:
-            break
-
-
-def count_lines(
-    lines: bytes, ids: Sequence[EntryId], grouping: Grouping, *, is_yielding: bool
-) -> Tally:
-    """Count the entries in `lines` by the field `grouping.path`, from `ids[0]` to `ids[-1]`."""
-    assert grouping.path is not None, grouping
-    first = ids[0]
-    last = ids[-1]
-    values: list[object] = []
-    for piece in split_into_pieces(lines):
-        messages = [line.message for line in _decode_lines(piece) if first <= line.id <= last]
-        for start in range(0, len(messages), MESSAGES_PER_YIELD):
-            values += values_at(grouping.path, messages[start : start + MESSAGES_PER_YIELD])
-            if is_yielding:
-                sleep(0)
-    return tally_values(values, grouping)
-
-
-def _count_one_read(
-    log: Log, ids: Sequence[EntryId], grouping: Grouping, *, is_yielding: bool
-) -> Tally:
-    """Count the first few of `ids`. The tally's total says how many."""
-    if grouping.path is not None:
-        lines = _read_lines(log, ids, is_yielding=is_yielding)
-        return count_lines(lines, ids, grouping, is_yielding=is_yielding)
-    if grouping.per == "topic" and _are_dense(ids):
-        return _count_topics_in_trailers(log, ids)
-    if grouping.per in METADATA_NAMES:
-        return _count_by_metadata(log, ids, grouping.per)
-    return _count_by_storage_time(log, ids, grouping)
-
-
-def _are_dense(ids: Sequence[EntryId]) -> bool:
-    return ids[-1] - ids[0] < DENSE_SPACING_MAX * (len(ids) - 1)
-
-
-def _read_lines(log: Log, ids: Sequence[EntryId], *, is_yielding: bool) -> bytes:
+def read_lines(log: Log, ids: Sequence[EntryId], *, is_yielding: bool) -> bytes:
     """Return the lines of the first few `ids`. The lines of other entries are not between them."""
-    if not _are_dense(ids):
+    if not _are_worth_a_scan(ids):
         return log.metadata.lines(MATCH_ALL_FILTER, ids, NO_METADATA)[0]
     if ids[-1] + 1 - ids[0] == len(ids):  # Decoding the trailers too is faster than splitting.
         size = YIELDING_SCAN_BYTES if is_yielding else SCAN_BYTES
@@ -123,42 +84,77 @@ def _read_lines(log: Log, ids: Sequence[EntryId], *, is_yielding: bool) -> bytes
     return scan(log.segment_set, ids[0], ids[-1], everything, ids, is_yielding=is_yielding)[1]
 
 
-def _count_topics_in_trailers(log: Log, ids: Sequence[EntryId]) -> Tally:
+def messages_in(lines: bytes, first: int, last: int) -> Iterator[list[str]]:
+    """Yield the messages of the entries from `first` to `last` in `lines`, a few at a time."""
+    for piece in split_into_pieces(lines, DECODED_BYTES):
+        if messages := [line.message for line in _decode_lines(piece) if first <= line.id <= last]:
+            yield messages
+
+
+def read_groups(log: Log, ids: Sequence[EntryId], grouping: Grouping) -> Sequence[EntryGroups]:
+    """Return the topics, the authors or the intervals of storage of the first few `ids`."""
+    if grouping.per not in METADATA_NAMES:
+        return _intervals_of_storage(log, ids, grouping)
+    if grouping.per == "topic" and _are_worth_a_scan(ids):
+        return _topics_in_trailers(log, ids)
+    if grouping.per == "topic":
+        return [entry.topic or ABSENT for entry in _metadata(log, ids, MetadataFields(topic=True))]
+    return [entry.by or ABSENT for entry in _metadata(log, ids, MetadataFields(by=True))]
+
+
+def _are_worth_a_scan(ids: Sequence[EntryId]) -> bool:
+    return len(ids) > FEW_ENTRIES and ids[-1] - ids[0] < DENSE_SPACING_MAX * (len(ids) - 1)
+
+
+def _metadata(log: Log, ids: Sequence[EntryId], fields: MetadataFields) -> list[_Metadata]:
+    lines, _ = log.metadata.lines(MATCH_ALL_FILTER, ids, fields)
+    return _decode_metadata(lines)
+
+
+def _topics_in_trailers(log: Log, ids: Sequence[EntryId]) -> Sequence[EntryGroups]:
     payload, end = batches_at(log.segment_set, ids[0], SCAN_BYTES)
-    wanted = set(ids[: bisect_right(ids, end.head.last_id)])
     with parse_errors_as_damage(log.segment_set, ids[0]):
-        groups = Counter[str | int](
-            name
+        names: dict[EntryId, EntryGroups] = {
+            entry_id: name
             for _, topics in trailers_with_topics(payload)
             for name, topic_ids in topics.items()
             for entry_id in topic_ids
-            if entry_id in wanted
-        )
-    return Tally(len(wanted), len(wanted) - groups.total(), groups)
+        }
+    return list(map(names.get, ids[: bisect_right(ids, end.head.last_id)], repeat(ABSENT)))
 
 
-def _count_by_metadata(log: Log, ids: Sequence[EntryId], name: str) -> Tally:
-    fields = MetadataFields(topic=name == "topic", by=name == "by")
-    lines, _ = log.metadata.lines(MATCH_ALL_FILTER, ids, fields)
-    groups = Counter(map(attrgetter(name), _decode_metadata(lines)))
-    total = groups.total()
-    missing = groups.pop(None, 0)
-    return Tally(total, missing, groups)
-
-
-def _count_by_storage_time(log: Log, ids: Sequence[EntryId], grouping: Grouping) -> Tally:
-    """Times of storage never decrease, so a bisection finds where each interval ends."""
+def _intervals_of_storage(
+    log: Log, ids: Sequence[EntryId], grouping: Grouping
+) -> Sequence[EntryGroups]:
+    """Times of storage never decrease, so a bisection finds where a long interval ends."""
 
     @cache
     def interval_of(entry_id: EntryId) -> int:
-        line, _ = log.metadata.lines(MATCH_ALL_FILTER, [entry_id], MetadataFields(time=True))
-        [entry] = _decode_metadata(line)
-        return grouping.interval_start(parse_time(entry.time.encode()) // 1000)
+        [entry] = _metadata(log, [entry_id], MetadataFields(time=True))
+        return grouping.interval_start(_to_seconds(entry.time))
 
-    tally = Tally()
-    while tally.total < len(ids) and len(tally.groups) < INTERVALS_PER_READ:
-        start = interval_of(ids[tally.total])
-        stop = bisect_right(ids, start, key=interval_of)
-        tally.groups[start] = stop - tally.total
-        tally.total = stop
-    return tally
+    start = interval_of(ids[0])
+    if interval_of(ids[:LONG_INTERVAL_ENTRIES][-1]) == start:
+        is_only = interval_of(ids[-1]) == start
+        return [start] * (len(ids) if is_only else bisect_right(ids, start, key=interval_of))
+    if _are_worth_a_scan(ids):
+        times = _times_in_trailers(log, ids)
+    else:
+        times = [entry.time for entry in _metadata(log, ids, MetadataFields(time=True))]
+    distinct = dict.fromkeys(times)
+    intervals = grouping.intervals_of_times(list(map(_to_seconds, distinct)))
+    return list(map(dict(zip(distinct, intervals, strict=True)).__getitem__, times))
+
+
+def _times_in_trailers(log: Log, ids: Sequence[EntryId]) -> list[str]:
+    payload, _ = batches_at(log.segment_set, ids[0], SCAN_BYTES)
+    times: list[str] = []
+    with parse_errors_as_damage(log.segment_set, ids[0]):
+        for line in _decode_trailers(payload):
+            if line.batch is not None:
+                times += [line.batch.time] * (bisect_right(ids, line.batch.last) - len(times))
+    return times
+
+
+def _to_seconds(time: str) -> int:
+    return int(datetime.fromisoformat(time).timestamp())

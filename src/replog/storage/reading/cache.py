@@ -25,11 +25,14 @@ class SizedCache[Key, Value]:
             return self._values[key][0]
 
     def put(self, key: Key, value: Value) -> None:
-        """Store `value`, unless `key` is already present. Values must not grow afterwards."""
+        """Store `value` in the place of any other. Values must not grow afterwards."""
         size = self._size_of(value)
         with self._lock:
-            if key in self._values or size > self._bytes_max:
+            if size > self._bytes_max:
                 return
+            if key in self._values:
+                _, replaced_size = self._values.pop(key)
+                self._bytes -= replaced_size
             self._values[key] = value, size
             self._bytes += size
             while self._bytes > self._bytes_max:

@@ -1,0 +1,141 @@
+"""Decide how a count finds the entries of each block, and run its work in short steps.
+
+Columns test the conditions of `where`, unless a search does that better. It does so for texts and
+authors, which no column holds, and for rare values and times, for which it has indexes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, replace
+from functools import partial
+from time import sleep, thread_time
+from typing import Final
+
+from replog.core.types import EntryId, LogId
+from replog.node.reading.block_columns import BlockColumns, Work
+from replog.node.reading.block_count import SAMPLE_ENTRIES, Aggregation, BlockCount
+from replog.node.reading.count_cache import CountCache
+from replog.node.reading.read_plan import ReadPlan, ReadSources, Selection
+from replog.query.column_filters import can_test_field_values
+from replog.query.field_conditions import FieldCondition
+from replog.query.tallies import Tally
+from replog.storage.search.range_index import time_ranges
+from replog.storage.search.search import SearchFilter, requires_text
+
+STEP_CPU_S: Final = 0.008
+"""A step works for about this long, to save switches between threads."""
+
+YIELDING_STEP_CPU_S: Final = 0.001
+"""While appends are running, a step is this short and releases the GIL often."""
+
+
+@dataclass(frozen=True, slots=True)
+class CountQuery:
+    """A count apart from its range of ids. Equal queries share cached tallies.
+
+    Attributes:
+        selection: it must have the token's name, so that no token can time another's cache hits.
+    """
+
+    log_id: LogId | None
+    selection: Selection
+    aggregation: Aggregation
+
+
+@dataclass(frozen=True, slots=True)
+class _Finished[Result]:
+    result: Result
+
+
+class BlockPlan:
+    """Counts the blocks of one count. It raises the errors of `ReadPlan`, and `UnsummableError`."""
+
+    def __init__(self, sources: ReadSources, cache: CountCache, query: CountQuery) -> None:
+        self._topics = sources.topics
+        self._cache = cache
+        self._query = query
+        self._visible_id_at_start = sources.topics.visible_id
+        self._search = ReadPlan(sources, query.selection)
+        self._listing = ReadPlan(sources, replace(query.selection, search=None))
+        self._where = _conditions_for_columns(query.selection.search)
+        """If it is empty, `_search` selects the entries of all further blocks."""
+        self._time_ranges = time_ranges(self._where)
+        self._possibly_rare = [
+            condition
+            for condition in self._where
+            if requires_text(condition) or condition.requires_time
+        ]
+
+    async def count(self, start: EntryId, first: EntryId, last: EntryId) -> tuple[Tally, EntryId]:
+        """Return the tally from `first` to `last`, and the first id that does not fit into it.
+
+        Args:
+            start: the id at which the columns of the block start.
+        """
+        owner = self._query.log_id, self._query.selection.token_name
+        columns = BlockColumns(self._topics.disk_log, self._cache, owner, start, self._is_yielding)
+        block = BlockCount(columns, self._query.aggregation)
+        if await self._topics.skip_outside(self._time_ranges, first, last) <= last:
+            await self._add_entries(block, first, last)
+        if columns.has_grown:
+            await self._run(columns.store())
+        return block.tally, block.unfit_id or EntryId(last + 1)
+
+    async def _add_entries(self, block: BlockCount, first: EntryId, last: EntryId) -> None:
+        where = () if await self._is_search_faster(block, first, last) else self._where
+        plan = self._listing if where else self._search
+        async with aclosing(plan.steps(first, last)) as steps:
+            async for ids, lines in steps:
+                if not where and self._query.aggregation.is_only_total:
+                    block.tally.total += len(ids)
+                else:
+                    await self._run(block.add(ids, where, lines))
+                if block.unfit_id is not None:
+                    return
+
+    async def _is_search_faster(self, block: BlockCount, first: EntryId, last: EntryId) -> bool:
+        """A range of times is judged for each block, and a value once for the whole count."""
+        if not self._where or not self._possibly_rare:
+            return False
+        async with aclosing(self._listing.steps(first, last)) as steps:
+            ids, _ = await anext(steps, ((), None))
+        if len(ids) < SAMPLE_ENTRIES:
+            return False
+        rare = await self._run(block.find_rare(ids, self._possibly_rare))
+        if rare is None:
+            self._possibly_rare = [one for one in self._possibly_rare if one.requires_time]
+        elif not rare.requires_time:
+            self._where = ()
+        return rare is not None
+
+    def _is_yielding(self) -> bool:
+        return self._topics.visible_id != self._visible_id_at_start
+
+    async def _run[Result](self, work: Work[Result]) -> Result:
+        step = partial(self._run_one_step, work)
+        while True:
+            finished = await self._topics.run_step(self._query.selection.token_name, step)
+            if finished is not None:
+                return finished.result
+
+    def _run_one_step[Result](self, work: Work[Result]) -> _Finished[Result] | None:
+        started_s = thread_time()
+        while True:
+            try:
+                next(work)
+            except StopIteration as end:
+                return _Finished(end.value)
+            is_yielding = self._is_yielding()
+            if thread_time() - started_s >= (YIELDING_STEP_CPU_S if is_yielding else STEP_CPU_S):
+                return None
+            if is_yielding:
+                sleep(0)
+
+
+def _conditions_for_columns(search: SearchFilter | None) -> Sequence[FieldCondition]:
+    """Return the conditions of `search` if columns can test all that it asks, or else none."""
+    if search is None or search != SearchFilter(where=search.where):
+        return ()
+    return search.where if all(map(can_test_field_values, search.where)) else ()

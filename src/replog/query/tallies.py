@@ -1,0 +1,238 @@
+"""Add up the counts and sums of groups, within limits.
+
+PURE.
+"""
+
+from __future__ import annotations
+
+import marshal
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from decimal import Decimal
+from itertools import filterfalse, product
+from operator import itemgetter, length_hint
+from typing import Final, cast
+
+from replog.query.field_values import ABSENT
+from replog.query.groups import GROUPS_MAX, VALUE_CHARS_MAX, EntryGroups, GroupKey
+from replog.query.sums import ZERO, add_exactly, sum_each_exactly
+
+type InnerKey = tuple[GroupKey, GroupKey]
+"""The keys of a group and of one of its inner groups."""
+
+
+class TooManyGroupsError(Exception):
+    """The groups exceed `GROUPS_MAX` or `VALUE_CHARS_MAX`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """Entries to count. A sequence is None if the count does not need it.
+
+    Attributes:
+        addends: the results of `addends_of`.
+    """
+
+    count: int
+    groups: Sequence[EntryGroups] | None = None
+    inner_groups: Sequence[EntryGroups] | None = None
+    addends: Sequence[str | None] | None = None
+
+    def __getitem__(self, part: slice[int | None, int | None, None]) -> Rows:
+        return Rows(
+            len(range(self.count)[part]),
+            self.groups and self.groups[part],
+            self.inner_groups and self.inner_groups[part],
+            self.addends and self.addends[part],
+        )
+
+
+@dataclass(slots=True)
+class Subtotals[Key]:
+    """A count for each key, and a sum for each key if the entries have addends."""
+
+    counts: dict[Key, int] = field(default_factory=dict)
+    sums: dict[Key, Decimal] = field(default_factory=dict)
+
+    def add(self, other: Subtotals[Key]) -> None:
+        counts = self.counts
+        sums = self.sums
+        if not counts:
+            counts.update(other.counts)
+            sums.update(other.sums)
+            return
+        for key, count in other.counts.items():
+            counts[key] = counts.get(key, 0) + count
+        for key, amount in other.sums.items():
+            sums[key] = add_exactly(sums.get(key, ZERO), amount)
+
+    def move(self, key: Key, targets: Iterable[Key]) -> None:
+        """Remove `key`, and add its count and its sum to each of `targets`."""
+        count = self.counts.pop(key)
+        amount = self.sums.pop(key, None)
+        for target in targets:
+            self.counts[target] = self.counts.get(target, 0) + count
+            if amount is not None:
+                self.sums[target] = add_exactly(self.sums.get(target, ZERO), amount)
+
+    def to_builtins(self) -> tuple[dict[Key, int], dict[Key, str]]:
+        return self.counts, dict(zip(self.sums, map(str, self.sums.values()), strict=True))
+
+    @classmethod
+    def from_builtins(cls, counts: dict[Key, int], sums: dict[Key, str]) -> Subtotals[Key]:
+        return cls(counts, dict(zip(sums, map(Decimal, sums.values()), strict=True)))
+
+
+@dataclass(slots=True)
+class Tally:
+    """The counts and sums of some entries. Those of other entries can be added.
+
+    Attributes:
+        missing: the entries that are in no group.
+        inner_missing: for each group, its entries that are in no inner group.
+        value_chars: the length of all keys that `add` has added.
+    """
+
+    total: int = 0
+    missing: int = 0
+    sum: Decimal = ZERO
+    groups: Subtotals[GroupKey] = field(default_factory=Subtotals)
+    inner_groups: Subtotals[InnerKey] = field(default_factory=Subtotals)
+    inner_missing: Counter[GroupKey] = field(default_factory=Counter)
+    value_chars: int = 0
+
+    @property
+    def group_count(self) -> int:
+        """The number of groups on both levels."""
+        return len(self.groups.counts) + len(self.inner_groups.counts)
+
+    def add(self, other: Tally) -> None:
+        """Raises: TooManyGroupsError, and then changes nothing."""
+        new_keys = list(filterfalse(self.groups.counts.__contains__, other.groups.counts))
+        new_pairs = filterfalse(self.inner_groups.counts.__contains__, other.inner_groups.counts)
+        new_keys += map(itemgetter(1), new_pairs)
+        value_chars = self.value_chars + _chars_of(new_keys)
+        if self.total + other.total > 1:
+            _check_limits(self.group_count + len(new_keys), value_chars)
+        self.total += other.total
+        self.missing += other.missing
+        self.sum = add_exactly(self.sum, other.sum)
+        self.groups.add(other.groups)
+        self.inner_groups.add(other.inner_groups)
+        self.inner_missing.update(other.inner_missing)
+        self.value_chars = value_chars
+
+    def add_rows(self, rows: Rows) -> int:
+        """Add `rows` up to the first that does not fit or has no addend, and return their number.
+
+        That number does not depend on how the rows are divided between calls.
+        """
+        if rows.addends is None or all(rows.addends):
+            with suppress(TooManyGroupsError):
+                self.add(_tally_of(rows))
+                return rows.count
+        if rows.count == 1:
+            return 0
+        half = rows.count // 2
+        added = self.add_rows(rows[:half])
+        return added if added < half else half + self.add_rows(rows[half:])
+
+    def inner_counts(self) -> dict[GroupKey, dict[GroupKey, int]]:
+        """Return the counts of the inner groups of each group."""
+        counts: dict[GroupKey, dict[GroupKey, int]] = {key: {} for key in self.groups.counts}
+        for (key, inner_key), count in self.inner_groups.counts.items():
+            counts[key][inner_key] = count
+        return counts
+
+    def pack(self) -> bytes:
+        """A packed tally needs a tenth of the memory, and its size is known."""
+        levels = self.groups.to_builtins(), self.inner_groups.to_builtins()
+        totals = self.total, self.missing, str(self.sum)
+        return marshal.dumps((*totals, *levels, dict(self.inner_missing)))
+
+    @classmethod
+    def unpack(cls, packed: bytes) -> Tally:
+        parts = marshal.loads(packed)  # noqa: S302 - the bytes never leave this process
+        total, missing, amount, groups, inner_groups, inner_missing = parts
+        return cls(
+            total,
+            missing,
+            Decimal(amount),
+            Subtotals.from_builtins(*groups),
+            Subtotals.from_builtins(*inner_groups),
+            Counter(inner_missing),
+        )
+
+
+def largest_first(counts: dict[GroupKey, int]) -> list[GroupKey]:
+    """Order values by their counts. Ties go by text, and then a string comes last."""
+    keys: list[GroupKey] = [key for key in counts if not isinstance(key, str)]
+    keys += [key for key in counts if isinstance(key, str)]
+    keys.sort(key=_text_of)
+    keys.sort(key=counts.__getitem__, reverse=True)
+    return keys
+
+
+def _text_of(key: GroupKey) -> str:
+    return key.decode() if isinstance(key, bytes) else str(key)
+
+
+def _tally_of(rows: Rows) -> Tally:
+    """Raises: TooManyGroupsError."""
+    tally = Tally(rows.count)
+    addends = None
+    if rows.addends is not None:
+        addends = list(map(Decimal, cast("Sequence[str]", rows.addends)))
+        [tally.sum] = sum_each_exactly([addends])
+    if rows.groups is None:
+        return tally
+    groups = _subtotals_of(rows.groups, addends)
+    tally.missing = groups.counts.get(ABSENT, 0)
+    for keys in [keys for keys in groups.counts if type(keys) is tuple]:
+        groups.move(keys, keys)
+    tally.groups = cast("Subtotals[GroupKey]", groups)
+    if rows.inner_groups is not None:
+        pairs = _subtotals_of(zip(rows.groups, rows.inner_groups, strict=True), addends)
+        _set_inner_groups(tally, pairs)
+    return tally
+
+
+def _subtotals_of[Key](keys: Iterable[Key], addends: Sequence[Decimal] | None) -> Subtotals[Key]:
+    if addends is None:
+        return Subtotals(dict(Counter(keys)))
+    addends_by_key: defaultdict[Key, list[Decimal]] = defaultdict(list)
+    for key, addend in zip(keys, addends, strict=True):
+        addends_by_key[key].append(addend)
+    counts = dict(zip(addends_by_key, map(len, addends_by_key.values()), strict=True))
+    sums = dict(zip(addends_by_key, sum_each_exactly(addends_by_key.values()), strict=True))
+    return Subtotals(counts, sums)
+
+
+def _set_inner_groups(tally: Tally, pairs: Subtotals[tuple[EntryGroups, EntryGroups]]) -> None:
+    """Count an entry with arrays in each combination of their groups.
+
+    Raises:
+        TooManyGroupsError: the combinations alone would exhaust the memory.
+    """
+    for pair in [pair for pair in pairs.counts if tuple in (type(pair[0]), type(pair[1]))]:
+        keys, inner_keys = (groups if isinstance(groups, tuple) else (groups,) for groups in pair)
+        if len(keys) > 1 and inner_keys:
+            _check_limits(len(keys) * len(inner_keys), len(keys) * _chars_of(inner_keys))
+        if not inner_keys:
+            tally.inner_missing.update(dict.fromkeys(keys, pairs.counts[pair]))
+        pairs.move(pair, product(keys, inner_keys))
+        if len(pairs.counts) > GROUPS_MAX + tally.total and tally.total > 1:
+            raise TooManyGroupsError
+    tally.inner_groups = cast("Subtotals[InnerKey]", pairs)
+
+
+def _chars_of(keys: Collection[GroupKey]) -> int:
+    """An interval counts as 0 characters."""
+    return sum(map(length_hint, keys))
+
+
+def _check_limits(group_count: int, value_chars: int) -> None:
+    if group_count > GROUPS_MAX or value_chars > VALUE_CHARS_MAX:
+        raise TooManyGroupsError
