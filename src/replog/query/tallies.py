@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from itertools import filterfalse, product
 from operator import itemgetter, length_hint
-from typing import Final, cast
+from typing import cast
 
 from replog.query.field_values import ABSENT
 from replog.query.groups import GROUPS_MAX, VALUE_CHARS_MAX, EntryGroups, GroupKey
