@@ -52,8 +52,12 @@ def test_selected_field_shows_its_ten_most_frequent_values_among_the_matches(url
 @pytest.mark.parametrize(
     ("key", "groups"),
     [
-        ("n", [[100, "100.00", 1e2], [2**64], [2**64 + 1, str(2**64 + 1)], ["0100"], [[7, 7], 7]]),
-        ("flag", [[True, "True"], [None, "null"], [""], [" a", " a"], ['"a"'], ["a*"], ["a", "a"]]),
+        ("n", [[100, 1e2], [2**64], [2**64 + 1] * 2, ["0100"], [[7, 7], 7]]),
+        ("version", [["3.10"] * 3, ["3.1"] * 2, [str(2**64)], [str(2**64 + 1)]]),
+        (
+            "flag",
+            [[True, True], [None], ["False"], [""], [" a", " a"], ['"a"'], ["a*"], ["a", "a"]],
+        ),
         ("Due Date", [["2026-03-10"], ["2026-03-10T09:00Z"] * 2, ["2026-03-10T10:00+01:00"]]),
     ],
 )
@@ -74,11 +78,11 @@ def test_click_on_a_value_finds_exactly_as_many_entries(url, browser, key, group
 
 
 @pytest.mark.slow
-def test_value_has_no_link_if_its_search_would_find_more(url, browser):
+def test_value_has_no_link_if_it_is_too_long_or_already_searched(url, browser):
     append(url, "long", [{"a": "x" * 2000 + end} for end in "12"] + [{"a": "5.0"}, {"a": "5"}])
     console = Console(browser, url, fragment="#entries?topic=long&column=a")
     console.wait_for_text("#values span", '^"x+"… 1 "x+"… 1$')
-    assert console.page.locator("#values a").all_inner_texts() == ["5 2"]
+    assert console.page.locator("#values a").all_inner_texts() == ["5 1", "5.0 1"]
     for width, scheme in ((320, "dark"), (1440, "light")):
         assert_fits(console.page, width)
         assert_accessible(console.page, scheme)

@@ -11,7 +11,7 @@ const SHOWN_VALUE_CHARS_MAX = 60
 
 const list = find('#values')
 
-/** Return the filters that find exactly the entries of a group, or none if no search can. */
+/** Return the filters that find the value of a group, or none if no search can. */
 function filtersForGroup(path, { kind, value }) {
   const filters = filtersForField(path, value, false, kind === 'string')
   const isEquality = filters[0]?.[1] === `${sentPath(path)}=${value}`
@@ -100,7 +100,7 @@ export class FrequentValues {
     // A link would replace the search's own condition, which may allow fewer spellings.
     const isSearched = this.#filters.getAll('where').includes(filters[0]?.[1])
     if (!filters.length || isSearched) return createElement('span', {}, ...children)
-    const title = `Search for ${formatEntries(count)} with this value`
+    const title = 'Search for this value' // A search finds 100 and "100", which are two groups.
     return createElement('a', { href: linkWithFilters(filters), title }, ...children)
   }
 }
