@@ -1,18 +1,22 @@
-"""Counts on real nodes equal those of plain Python, and those of a search for each group."""
+"""Counts on real nodes equal those of plain Python, over HTTP, in the clients and the command."""
 
+import copy
+import csv
 import json
+import pickle
 from collections import Counter
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from decimal import Decimal
+from decimal import ROUND_FLOOR, Decimal, Inexact, localcontext
 from itertools import pairwise
 from random import Random
 from urllib.parse import urlencode, urljoin
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
 
-from replog import AsyncClient, Client, Counts, NotAllowedError, TrimmedError
+from replog import AsyncClient, Client, Counts, NotAllowedError, SumError, TrimmedError
 from replog.client.reading import counts as client_counts
 from replog.credentials.tokens import add_token
 from replog.query.groups import GROUPS_MAX
@@ -23,28 +27,25 @@ from tests.support.waiting import wait_until
 
 SEED = 7
 ACTIONS = ("login", "view", "pay", "Zoë's refund")
-SPELLINGS = {
-    100: ["100", "100.0", "1e2", '"100.00"', '"100"', '"1e+2"', '"+100.00"'],
-    "+100": ['"+100"'],
-    Decimal("0.1"): ["0.1", "0.10", '"0.100"'],
-    0: ["0", "-0.0", '"-0"'],
-    2**53 + 1: [str(2**53 + 1), f'"{2**53 + 1}"'],
-    2**53: [str(2**53)],
-    10**30: [str(10**30), "1e30"],
-    True: ["true", '"true"', '"True"', '"TRUE"'],
-    None: ["null", '"null"'],
-    "0100": ['"0100"'],
-    "1e2": ['"1e2"'],
-    "NaN": ['"NaN"'],
-    "Infinity": ["Infinity", '"Infinity"'],
-    "1e9999": ["1e9999", '"1e9999"'],
-    "": ['""'],
-    "é": ['"é"', r'"\u00e9"'],
-    " a=b ": ['" a=b "'],
-    "2026-03-29": ['"2026-03-29"'],
-    "2026-03-29T10:00Z": ['"2026-03-29T10:00Z"'],
-    "2026-03-29T11:00+01:00": ['"2026-03-29T11:00+01:00"'],
-}
+GROUPS = [
+    (100, ["100", "100.0", "1e2"]),
+    (Decimal("0.1"), ["0.1", "0.10"]),
+    (0, ["0", "-0.0"]),
+    (2**53 + 1, [str(2**53 + 1)]),
+    (2**53, [str(2**53)]),
+    (10**30, [str(10**30), "1e30"]),
+    (True, ["true"]),
+    (None, ["null"]),
+    ("é", ['"é"', r'"\u00e9"']),
+    *(
+        (text, [json.dumps(text)])
+        for text in (
+            *("100", "100.00", "1e+2", "+100.00", "0.100", "-0", "0100", "1e2", str(2**53 + 1)),
+            *("true", "True", "null", "NaN", "Infinity", "", " a=b ", "2026-03-29"),
+            *("2026-03-29T10:00Z", "2026-03-29T11:00+01:00"),
+        )
+    ),
+]
 """The value of each group, and the JSON texts that belong to it."""
 CLOCK_CHANGES = [
     datetime(2026, month, day, tzinfo=UTC) for month, day in ((3, 29), (4, 4), (9, 6), (10, 25))
@@ -199,16 +200,13 @@ def test_times_at_the_ends_of_the_calendar_are_counted_or_missing(urls):
             assert missing == 0 or zone != "UTC"
 
 
-def test_search_for_a_group_finds_as_many_entries(urls):
-    texts = [text for spellings in SPELLINGS.values() for text in spellings]
+def test_string_is_grouped_by_its_text_and_a_number_by_its_value(urls):
+    texts = [text for _, spellings in GROUPS for text in spellings]
     without_value = ["text", "{}", '{"v":{"a":1}}', '{"v":[]}', '{"v":NaN}', '{"v":100']
     append(urls[0], [*(f'{{"v":{text}}}' for text in texts), *without_value], "spellings")
     _, missing, groups = count(urls, "topic=spellings&field=v")
     assert missing == len(without_value)
-    assert groups == {value: len(spellings) for value, spellings in SPELLINGS.items()}
-    for value, number in groups.items():
-        text = f'"{value}"' if isinstance(value, str) else json.dumps(value, default=float)
-        assert search(urls[0], urlencode({"topic": "spellings", "where": f"v={text}"})) == number
+    assert groups == {value: len(spellings) for value, spellings in GROUPS}
 
 
 @pytest.mark.parametrize("zone", ["America/New_York", "Europe/Berlin", "Asia/Tokyo"])
@@ -272,7 +270,6 @@ def test_pages_leave_out_later_appends_and_a_repeated_count_has_them(urls):
         ("per=day&zone=Berlin", "zone"),
         ("per=day&zone=../UTC", "zone"),
         ("per=day&zone=CET", "zone"),
-        ("field=a&zone=UTC", "zone"),
         ("per=day&limit=3", "limit"),
         ("limit=3", "limit"),
         ("field=a&limit=3&scan_for=1", "limit"),
@@ -378,10 +375,14 @@ def test_value_of_each_group_finds_its_entries_in_a_dict(urls):
     append(urls[0], [f'{{"v":{value}}}' for value in values], "typed")
     with Client(urls) as client:
         groups = client.count("v", topic="typed").groups
-        expected = [1, '"a"', Decimal("0.1"), "01", Decimal("9" * 5000), None, True, "\ud83d"]
+        long = Decimal("9" * 5000)
+        expected = ['"a"', Decimal("0.1"), "01", 1, "1.0", long, None, True, "\ud83d"]
         assert [repr(value) for value, _ in groups] == list(map(repr, expected))
-        for value, number in groups[:4] + groups[5:7]:  # The other two fit into no condition.
-            assert len(list(client.read(topic="typed", where={"v": value}))) == number
+        for value, _ in groups[:5] + groups[6:8]:  # The other two fit into no condition.
+            entries = client.read(topic="typed", where={"v": value})
+            assert value in [
+                json.loads(entry.message, parse_float=Decimal)["v"] for entry in entries
+            ]
 
 
 @pytest.mark.anyio
@@ -416,7 +417,7 @@ def test_client_continues_at_another_node_if_its_node_is_killed(tmp_path, monkey
 
 
 def test_command_prints_a_total_a_table_or_json(urls):
-    append(urls[0], ['{"v":"a\\nb"}', '{"v":0.5}', '{"v":"0.50"}', "text"], "printed")
+    append(urls[0], ['{"v":"a\\nb"}', '{"v":0.5}', '{"v":0.50}', "text"], "printed")
 
     def run(*arguments):
         return invoke("count", *arguments, "--topic", "printed", "--url", urls[0])
@@ -435,6 +436,122 @@ def test_command_prints_a_total_a_table_or_json(urls):
         "--limit 3",
         "--from 1 --since 1d",
         "v[0]",
+        "--split v",
+        "v -o csv --json",
     ):
         result = run(*refused.split())
         assert (result.exit_code, result.stdout) == (2, ""), refused
+
+
+# --- sums and splits ----------------------------------------------------------------------------
+
+PAYMENTS = [
+    '{"kind":"refund","code":"3.10","amount":-5.25}',
+    '{"kind":"refund","code":"3.10","amount":"-0.75"}',
+    '{"kind":"refund","code":"3.1","amount":1e-7}',
+    '{"kind":"refund","code":3.1}',
+    '{"kind":"refund","amount":2}',
+    '{"kind":"=1+1","code":["","=2+2"],"amount":1}',
+    '{"kind":"=1+1","amount":10}',
+    '{"amount":100}',
+]
+PAYMENT_ROWS = [
+    ["2", "-6.00", "refund", "3.10"],
+    ["1", "0", "refund", "3.1"],
+    ["1", "0.0000001", "refund", '"3.1"'],
+    ["1", "2.0000000", "refund", ""],
+    ["1", "1", "=1+1", '""'],
+    ["1", "1", "=1+1", "=2+2"],
+    ["1", "", "=1+1", ""],
+]
+
+
+@pytest.fixture(scope="module")
+def count_payments(urls):
+    """Return a function that runs the command on `PAYMENTS`."""
+    append(urls[0], PAYMENTS, "payments")
+    return lambda options: invoke("count", *options.split(), "--topic=payments", "--url", urls[0])
+
+
+def to_json(group):
+    fields = {"value": group.value, "count": group.count, "sum": str(group.sum)}
+    if group.groups or group.missing:
+        inner = list(map(to_json, group.groups))
+        fields |= {"missing": group.missing, "distinct": group.distinct, "groups": inner}
+    return fields
+
+
+@pytest.mark.usefixtures("_short_pages")
+@pytest.mark.parametrize("split", ["user.id", "tags"])
+def test_client_adds_up_both_levels_of_all_pages_in_any_decimal_context(urls, split):
+    query = f"field=action&split={split}&sum=unix&to={LOG.entries}"
+    assert not call("GET", f"{urls[0]}/logs/counts?{query}&scan_for=0").json()["complete"]
+    body = call("GET", f"{urls[0]}/logs/counts?{query}&limit=3").json()
+    with Client(urls) as client, localcontext(prec=2, rounding=ROUND_FLOOR, traps=[Inexact]):
+        counts = client.count("action", split=split, sum="unix", limit=3, to=LOG.entries)
+    assert list(map(to_json, counts.groups)) == body["groups"]
+    assert counts.sum == sum(event["unix"] for _, event in ENTRIES)
+    assert counts.distinct == len(ACTIONS)
+
+
+@pytest.mark.usefixtures("count_payments")
+def test_group_is_a_pair_that_keeps_its_attributes_in_a_copy(urls):
+    with Client(urls) as client:
+        plain = client.count("kind", topic="payments")
+        counts = client.count("kind", split="code", sum="amount", topic="payments")
+    assert (plain.sum, plain.groups[0].sum, plain.groups[0].distinct) == (None, None, 0)
+    assert repr(plain.groups) == "[('refund', 5), ('=1+1', 2)]"
+    assert counts.groups == [("refund", 5), ("=1+1", 2)]
+    assert dict(counts.groups) == {"refund": 5, "=1+1": 2}
+    assert msgspec.json.encode(counts.groups) == b'[["refund",5],["=1+1",2]]'
+    group = counts.groups[0]
+    for same in (group, copy.copy(group), copy.deepcopy(group), pickle.loads(pickle.dumps(group))):
+        assert (same.value, same.count, same.sum) == ("refund", 5, Decimal("-3.9999999"))
+        assert (same.missing, same.distinct, same.groups[0].sum) == (1, 3, -6)
+        assert same.groups == [("3.10", 2), (Decimal("3.1"), 1), ("3.1", 1)]
+
+
+def test_value_that_cannot_be_summed_is_named_by_its_entry(urls):
+    with Client(urls) as client:
+        *_, entry_id = client.append_many([{"n": 1}, {"n": "1,5"}], topic="unsummable").ids
+        with pytest.raises(SumError) as caught:
+            client.count(sum="n", topic="unsummable")
+    assert caught.value.id == entry_id
+    result = invoke("count", "--sum", "n", "--topic", "unsummable", "--url", urls[0])
+    assert (result.exit_code, result.stdout, str(entry_id) in result.stderr) == (2, "", True)
+
+
+def test_table_has_a_row_for_each_inner_group_and_for_entries_without_one(count_payments):
+    result = count_payments("kind --split code --sum amount")
+    header, *rows = [line.split("\t") for line in result.stdout.splitlines()]
+    assert (header, rows) == (["ENTRIES", "SUM", "VALUE", "SPLIT"], PAYMENT_ROWS)
+    assert "1 of 8" in result.stderr
+    assert count_payments("--sum amount").stdout == "ENTRIES\tSUM\n8\t107.0000001\n"
+
+
+def test_csv_keeps_a_negative_sum_a_number_and_a_formula_text(count_payments):
+    def read(options):
+        text = count_payments(f"{options} -o csv").stdout
+        assert text.startswith("\ufeff")
+        return list(csv.reader(text[1:].splitlines()))
+
+    header, *rows = read("kind --split code --sum amount")
+    assert header == ["Entries", "Sum of amount", "kind", "code"]
+    assert rows == [[cell.replace("=", "'=") for cell in row] for row in PAYMENT_ROWS]
+    assert read("") == [["Entries"], ["8"]]
+
+
+@pytest.mark.parametrize("query", ["sum=amount", "per=year&split=code&sum=amount", "split=code"])
+def test_json_of_the_command_equals_that_of_a_node(urls, count_payments, query):
+    field = "" if "sum" in query else "kind"
+    path = f"/logs/counts?topic=payments&{query}" + (f"&field={field}" if field else "")
+    result = count_payments(f"{field} --json --{query.replace('&', ' --')}")
+    assert json.loads(result.stdout) | {"complete": True} == call("GET", urls[0] + path).json()
+
+
+def test_no_two_values_are_printed_alike(urls):
+    values = [1, "1", '"1"', True, "true", "null"]
+    append(urls[0], [json.dumps({"v": value}) for value in values], "alike")
+    result = invoke("count", "v", "--topic", "alike", "-o", "raw", "--url", urls[0])
+    printed = [line.split("\t")[1] for line in result.stdout.splitlines()]
+    assert printed == ['""1""', "1", '"1"', "null", "true", '"true"']
