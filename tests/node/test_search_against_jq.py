@@ -9,6 +9,7 @@ These differences are intended, and the functions below refer to them by number:
    types, so its `.amount < 5` would select every event without an amount.
 4. Times are compared as instants, because the text of a time depends on its writer's zone.
 5. Large integers are exact. jq 1.6 rounds them to doubles, so jq gets them as strings.
+6. An equality also finds the exact text that an import has kept in `@original`.
 """
 
 import asyncio
@@ -31,6 +32,7 @@ from replog.node.reading.read_plan import ReadPlan, Selection
 from replog.node.reading.reads import CommitWatcher
 from replog.node.reading.topics import TopicReader
 from replog.query.condition_parser import ConditionError, parse_conditions
+from replog.query.zones import parse_zone
 from replog.storage.files import PosixFilesystem
 from replog.storage.search import field_table
 from replog.storage.search.search import SearchFilter, check_candidates
@@ -50,6 +52,8 @@ RATES = [0.0, 0.00001, 0.0000002, 0.25, 1.0, 1e16, 1e21]
 IDS = [2**53 + offset for offset in range(-1, 4)]
 NAMES = ["ann", "Ann", "Zoë", "R&D <ops>", "a/b", 'say "hi"', "李", "😀", "", "null"]
 CODES = ["1.1", "1.10", "01234", "1234", "12e5", "1200000"]
+CELLS = ["12,400.00", "1.200", "1.2", "9.50", "$100", "(9.50)"]
+ZONE_NAMES = ["Asia/Tokyo", "America/Los_Angeles", "+05:45", "+23:59", "-23:59"]
 TIMES = [
     datetime(*day, tzinfo=UTC) + timedelta(hours=hours, milliseconds=milliseconds)
     for day in ((2025, 12, 31), (2026, 2, 28))
@@ -64,7 +68,10 @@ def random_event(random):
         "at": random.choice(TIMES),
         "@timestamp": random.choice(TIMES),
         "day": str(random.choice(TIMES).date()),
+        "clock": f"{random.choice(TIMES):%F %T.%f}",
         "code": random.choice(CODES),
+        "total": random.choice(["12400.00", "1200", "1.20", "9.50", "100"]),
+        "@original": {"total": random.choice(CELLS)},
         "amount": random.choice([*AMOUNTS, None]),
         "rate": random.choice([*RATES, float("nan"), float("inf")]),
         "paid": random.choice([True, False, None]),
@@ -189,6 +196,7 @@ class Condition(NamedTuple):
     where: list[str]
     jq: str
     as_written: str | None = None
+    zone: str | None = None
 
 
 def any_value(path, test):
@@ -231,6 +239,30 @@ def code_condition(random):
     as_written = equal_to(CODES) | {f'"{code}"': test for code, test in equal_to(CODES).items()}
     by_value = as_written | {code: f"decimal == {code}" for code in ("1.1", "1.10")}
     return equality(random, "code", by_value, as_written)
+
+
+def imported_condition(random):
+    """Difference 6. The stored total is not derived from the cell, so either alone can match."""
+    operator = random.choice(EQUALITIES)
+    cells = random.sample(CELLS, 3 if operator == "|=" else 1)
+    where = [f"total{operator}{cell}" for cell in cells]
+    is_cell = " or ".join(equal_to(cells).values())
+    numbers = [cell for cell in cells if re.fullmatch("[0-9.]+", cell)]
+    is_number = " or ".join(["false", *(f"any(decimal; . == {cell})" for cell in numbers)])
+    in_original = any_value("@original.total", is_cell)
+    by_value = f"({in_original} or {any_value('total', is_number)})"
+    if operator == "!=":
+        return Condition(where, f"({by_value} | not)")
+    return Condition(where, by_value, f"({in_original} or {any_value('total', is_cell)})")
+
+
+def long_list_condition(random):
+    """With this many values, a search looks at each value of the key instead of for each text."""
+    numbers = random.sample(range(-3, 200), 40)
+    spell = random.choice([str, "{}.00".format, "{}e0".format])
+    test = " or ".join(f". == {number}" for number in numbers)
+    where = [f"user.id|={spell(number)}" for number in numbers]
+    return Condition(where, any_value("user.id", test))
 
 
 def quoted_condition(random):
@@ -311,6 +343,33 @@ def time_condition(random):
     return Condition([f"{path}{operator}{bound}"], f"({jq} | not)" if operator == "!=" else jq)
 
 
+def zoned_condition(random):
+    """The request's zone applies to the bound, and to the stored dates and clocks without one."""
+    name = random.choice(ZONE_NAMES)
+    zone = ZoneInfo(name) if "/" in name else datetime.strptime(name, "%z").tzinfo
+    time = random.choice(TIMES).astimezone(zone)
+    day = time.replace(hour=0, minute=0, microsecond=0)
+    instant = time, time + timedelta(milliseconds=1)
+    bound, start, stop = random.choice(
+        [
+            (f"{day:%F}", day, day + timedelta(days=1)),
+            (f"{time:%F %T.%f}", *instant),
+            (time.astimezone(UTC).isoformat(), *instant),
+        ]
+    )
+    offset_ms = time.utcoffset() // timedelta(milliseconds=1)  # No zone changes it around TIMES.
+    values_by_path = {
+        "at": "milliseconds",
+        "clock": f'(. + "Z" | milliseconds) - ({offset_ms})',
+        "day": f'(. + "T00:00:00Z" | milliseconds) - ({offset_ms})',
+    }
+    path, value = random.choice([*values_by_path.items()])
+    operator = random.choice([*RANGES, "=", "!="])
+    jq = any_value(path, period_test(operator, value, start, stop))
+    jq = f"({jq} | not)" if operator == "!=" else jq
+    return Condition([f"{path}{operator}{bound}"], jq, zone=name)
+
+
 def numeric_time_condition(random):
     """The bound is a time for ISO times. For stored numbers, it is one only on `@timestamp`."""
     path, operator = random.choice(["at", "@timestamp"]), random.choice(RANGES)
@@ -348,11 +407,14 @@ def text_bound_condition(random):
 WEIGHTS_BY_KIND = {
     number_condition: 5,
     code_condition: 1,
+    imported_condition: 2,
+    long_list_condition: 1,
     quoted_condition: 1,
     id_condition: 1,
     keyword_condition: 2,
     text_condition: 2,
     time_condition: 4,
+    zoned_condition: 3,
     numeric_time_condition: 1,
     text_bound_condition: 1,
 }
@@ -362,7 +424,7 @@ def random_search(random):
     first, second = random.choices([*WEIGHTS_BY_KIND], [*WEIGHTS_BY_KIND.values()], k=2)
     one, other = first(random), second(random)
     is_same_path = re.split("[|!^<>=]", one.where[0])[0] in other.where[0]
-    if is_same_path or random.random() < 0.7:
+    if is_same_path or one.zone or other.zone or random.random() < 0.7:
         return one
     as_written = " and ".join(part.as_written or part.jq for part in (one, other))
     return Condition(one.where + other.where, f"{one.jq} and {other.jq}", as_written)
@@ -379,11 +441,12 @@ def ask_jq(messages, tests, directory):
     return [set(json.loads(line)) for line in output.splitlines()]
 
 
-async def ask_replog(log, where):
+async def ask_replog(log, condition):
     watcher = CommitWatcher()
     watcher.visible_id = log.head.last_id
     topics = TopicReader(log, None, watcher, stopping=asyncio.Event())
-    search = SearchFilter(where=parse_conditions(where))
+    zone = condition.zone and parse_zone(condition.zone)
+    search = SearchFilter(where=parse_conditions(condition.where, zone=zone))
     plan = ReadPlan(SimpleNamespace(reader=None, topics=topics), Selection(None, search=search))
     page = await plan.find_page(1, log.head.last_id, last_count=None, limit=None, within_s=None)
     lines = b"".join([chunk async for chunk in plan.entries(page.first, page.last)])
@@ -407,7 +470,7 @@ async def test_searches_with_and_without_the_index_agree_with_jq(tmp_path, monke
 
     async def compare(log):
         for search, expected in zip(searches, answers, strict=True):
-            wrong = expected ^ await ask_replog(log, search.where)
+            wrong = expected ^ await ask_replog(log, search)
             assert [messages[one - 1] for one in sorted(wrong)] == [], search
 
     (tmp_path / "log").mkdir()
@@ -445,7 +508,10 @@ def test_backup_searches_and_erasures_agree_with_jq(tmp_path, monkeypatch, seed)
         return {json.loads(line)["id"] for line in result.stdout.splitlines()}, result.stderr
 
     for search, expected, as_written in zip(searches, answers, erasable, strict=True):
-        assert run("get", "--backup", "backup", where=search.where)[0] == expected, search
+        options = [f"--zone={search.zone}"] if search.zone else []
+        assert run("get", "--backup", "backup", *options, where=search.where)[0] == expected, search
+        if search.zone:  # An erasure takes no zone.
+            continue
         shown, notes = run("erase", "backup", "archive", where=search.where)
         if as_written == expected:
             assert shown == expected, search

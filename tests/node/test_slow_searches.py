@@ -49,7 +49,7 @@ SEARCHES = {
     "negated": (where("rare!=true"), lambda id_: id_ % 11 != 0),
     "time": (where("at>=2026-03-14T00:00:00Z"), lambda id_: id_ % 7 >= 4),
     "text": (SearchFilter(contains="Zoë"), lambda id_: id_ % 5 != 0),
-    "all": (where("n>0", words=("Zoë", "name"), by="shop"), lambda id_: id_ % 3 and id_ % 5),
+    "all": (where("n>0", words=("Zoë", "2026"), by="shop"), lambda id_: id_ % 3 and id_ % 5),
 }
 
 

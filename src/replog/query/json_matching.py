@@ -109,18 +109,24 @@ def has_text(message: str, text: str, *, ignores_case: bool) -> bool:
     while pending:
         value = pending.pop()
         if isinstance(value, str):
-            if text in (value.casefold() if ignores_case else value):
+            if has_text_in_string(value, text, ignores_case=ignores_case):
                 return True
-            if "\\u" in value:
-                unescaped = _UNICODE_ESCAPES_PATTERN.sub(_decode_escapes, value)
-                if text in (unescaped.casefold() if ignores_case else unescaped):
-                    return True
         elif isinstance(value, list):
             pending += value
         elif isinstance(value, tuple):
             for pair in value:
                 pending += pair
     return False
+
+
+def has_text_in_string(string: str, text: str, *, ignores_case: bool) -> bool:
+    r"""Return whether `string` contains the folded `text`, with or without its `\u` escapes."""
+    if text in (string.casefold() if ignores_case else string):
+        return True
+    if "\\u" not in string:
+        return False
+    unescaped = _UNICODE_ESCAPES_PATTERN.sub(_decode_escapes, string)
+    return text in (unescaped.casefold() if ignores_case else unescaped)
 
 
 def _decode_escapes(escapes: re.Match[str]) -> str:

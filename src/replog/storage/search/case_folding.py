@@ -35,14 +35,14 @@ def fold_roughly(lines: bytes, text: str) -> bytes:
     For an ASCII text, the result is exact and still UTF-8. Otherwise, other texts can have the same
     rough form.
     """
-    for character, folded in _irregular_characters(text):
+    for character, folded in irregular_characters(text):
         if has_substring(lines, character):
             lines = lines.replace(character, folded)
     return lines.lower() if text.isascii() else rough_form(lines)
 
 
 @lru_cache(maxsize=256)
-def _irregular_characters(text: str) -> list[tuple[bytes, bytes]]:
+def irregular_characters(text: str) -> list[tuple[bytes, bytes]]:
     """Return the characters of a match that the table cannot fold, such as ß, and their folding."""
     characters = characters_folding_into(text)
     pairs = [(character.encode(), character.casefold().encode()) for character in characters]
