@@ -26,7 +26,9 @@ def _quick_nodes_and_postgres(monkeypatch):
 def test_both_systems_answer_every_question_alike(capsys):
     counts.main(ARGUMENTS)
     titles = [line.strip("| ").split(" | ")[0] for line in capsys.readouterr().out.splitlines()[2:]]
-    assert titles == [question.title for question in counts.QUESTIONS]
+    firsts = [f"First: {question.title}" for question in counts.QUESTIONS]
+    assert titles[: len(firsts)] == firsts
+    assert "With sums and splits, new range of times" in titles
 
 
 def test_different_groups_are_an_error(monkeypatch):

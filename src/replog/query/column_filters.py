@@ -57,10 +57,10 @@ class Scale:
         return list(map(self.magnitude_of, values))
 
     def magnitude_of(self, value: FieldValue) -> float | None:
-        if isinstance(value, tuple):
-            return None
         if self.zone is not None:
             return time_of(value, self.zone)
+        if isinstance(value, tuple):
+            return None
         text = value if isinstance(value, str) else value.decode()
         return None if parse_number(text) is None else float(text)
 

@@ -11,10 +11,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from functools import lru_cache
-from typing import Final
+from typing import Final, cast
 
 from replog.query.field_conditions import JsonNumber, time_in_seconds
-from replog.query.field_values import ABSENT, FieldValue, Scalar, to_json_value
+from replog.query.field_values import ABSENT, FieldValue, to_json_value
 from replog.query.numbers import plain_form
 
 GROUPS_MAX: Final = 100_000
@@ -55,18 +55,14 @@ class Grouping:
 
     def intervals_of_values(self, values: Sequence[FieldValue]) -> list[EntryGroups]:
         """Return the intervals of the times in each of `values`."""
-        scalars = {value for value in values if not isinstance(value, tuple)}
-        arrays = [value for value in values if isinstance(value, tuple)]
-        scalars.update(*arrays)
-        times = {scalar: time_of(scalar, self.zone) for scalar in scalars}
-        ordered = sorted({time_s for time_s in times.values() if time_s is not None})
-        starts: dict[float | None, EntryGroups] = {None: ABSENT}
-        starts.update(zip(ordered, self.intervals_of_times(ordered), strict=True))
+        zone = self.zone
+        times_s = [time_of(value, zone) for value in values]
+        ordered = sorted(time_s for time_s in times_s if time_s is not None)
+        intervals: dict[float | None, EntryGroups] = {None: ABSENT}
+        intervals.update(zip(ordered, self.intervals_of_times(ordered), strict=True))
         return [
-            _union(starts[times[scalar]] for scalar in value)
-            if isinstance(value, tuple)
-            else starts[times[value]]
-            for value in values
+            _union(self.intervals_of_values(value)) if type(value) is tuple else intervals[time_s]
+            for value, time_s in zip(values, times_s, strict=True)
         ]
 
     def intervals_of_times(self, times_s: Sequence[float]) -> list[EntryGroups]:
@@ -141,21 +137,19 @@ def _start_of_days(day: date, per: str, zone: tzinfo) -> int:
     return start_s
 
 
-def time_of(scalar: Scalar, zone: tzinfo) -> float | None:
-    """Return the time in `scalar` in whole seconds, or None if it is no time."""
-    return time_in_seconds(scalar if isinstance(scalar, str) else scalar.decode(), zone)
+def time_of(value: FieldValue, zone: tzinfo) -> float | None:
+    """Return the time in `value` in whole seconds, or None if it is not one time."""
+    if isinstance(value, str):
+        return time_in_seconds(value, zone)
+    return None if isinstance(value, tuple) else time_in_seconds(value.decode(), zone)
 
 
 def groups_of_values(values: Sequence[FieldValue]) -> Sequence[EntryGroups]:
     """Return the groups of each of `values`. Most values are their own keys."""
-    others = [
-        value
-        for value in set(values)
-        if type(value) is not str and not (type(value) is bytes and value.isdigit())
-    ]
-    if not others:
+    kinds = set(map(type, values))
+    if kinds == {str} or (kinds == {bytes} and b"".join(cast("list[bytes]", values)).isdigit()):
         return values
-    groups = {value: _groups_of(value) for value in others}
+    groups = {value: _groups_of(value) for value in set(values) if type(value) is not str}
     return list(map(groups.get, values, values, strict=True))
 
 
@@ -165,6 +159,8 @@ def _groups_of(value: FieldValue) -> EntryGroups:
         return value
     if isinstance(value, tuple):
         return _union(map(_groups_of, value))
+    if value.isdigit():
+        return value
     decoded = to_json_value(value)
     if isinstance(decoded, tuple) or decoded == "NaN":
         return ABSENT

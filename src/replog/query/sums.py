@@ -23,8 +23,6 @@ _EXACT: Final = Context(prec=2 * DIGITS_MAX + _CARRIED_DIGITS_MAX, traps=[Inexac
 ZERO: Final = Decimal(0)
 """A sum starts with this, and so is never -0."""
 
-add_exactly: Final = _EXACT.add
-
 
 class UnsummableError(Exception):
     """A value of the entry `entry_id` cannot be added."""
@@ -51,10 +49,17 @@ def _addend_of(value: FieldValue) -> str | None:
     return str(number) if number.adjusted() < DIGITS_MAX and decimals <= DIGITS_MAX else None
 
 
-def sum_each_exactly(lists: Iterable[Iterable[Decimal]]) -> list[Decimal]:
-    """Return the sum of each list, with as many decimals as the addend that has the most."""
+def sum_exactly(addends: Iterable[Decimal]) -> Decimal:
+    """The sum has as many decimals as the addend that has the most."""
     with localcontext(_EXACT):
-        return [sum(addends, ZERO) for addends in lists]
+        return sum(addends, ZERO)
+
+
+def add_by_key[Key](sums: dict[Key, Decimal], addends: Iterable[tuple[Key, Decimal]]) -> None:
+    """Add each addend to the sum of its key, like `sum_exactly`."""
+    with localcontext(_EXACT):
+        for key, addend in addends:
+            sums[key] = sums.get(key, ZERO) + addend
 
 
 def format_sum(total: Decimal) -> str:

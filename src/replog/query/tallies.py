@@ -6,18 +6,18 @@ PURE.
 from __future__ import annotations
 
 import marshal
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
-from itertools import filterfalse, product
+from itertools import filterfalse, product, repeat
 from operator import itemgetter, length_hint
 from typing import cast
 
 from replog.query.field_values import ABSENT
 from replog.query.groups import GROUPS_MAX, VALUE_CHARS_MAX, EntryGroups, GroupKey
-from replog.query.sums import ZERO, add_exactly, sum_each_exactly
+from replog.query.sums import ZERO, add_by_key, sum_exactly
 
 type InnerKey = tuple[GroupKey, GroupKey]
 """The keys of a group and of one of its inner groups."""
@@ -51,38 +51,38 @@ class Rows:
 
 @dataclass(slots=True)
 class Subtotals[Key]:
-    """A count for each key, and a sum for each key if the entries have addends."""
+    """A count for each key, and a sum for each key if the entries have addends.
+
+    Invariant: unless `sums` is empty, it has the keys of `counts` in the same order.
+    """
 
     counts: dict[Key, int] = field(default_factory=dict)
     sums: dict[Key, Decimal] = field(default_factory=dict)
 
     def add(self, other: Subtotals[Key]) -> None:
         counts = self.counts
-        sums = self.sums
         if not counts:
             counts.update(other.counts)
-            sums.update(other.sums)
+            self.sums.update(other.sums)
             return
         for key, count in other.counts.items():
             counts[key] = counts.get(key, 0) + count
-        for key, amount in other.sums.items():
-            sums[key] = add_exactly(sums.get(key, ZERO), amount)
+        add_by_key(self.sums, other.sums.items())
 
-    def move(self, key: Key, targets: Iterable[Key]) -> None:
+    def move(self, key: Key, targets: Collection[Key]) -> None:
         """Remove `key`, and add its count and its sum to each of `targets`."""
         count = self.counts.pop(key)
-        amount = self.sums.pop(key, None)
         for target in targets:
             self.counts[target] = self.counts.get(target, 0) + count
-            if amount is not None:
-                self.sums[target] = add_exactly(self.sums.get(target, ZERO), amount)
+        if (amount := self.sums.pop(key, None)) is not None:
+            add_by_key(self.sums, zip(targets, repeat(amount)))
 
-    def to_builtins(self) -> tuple[dict[Key, int], dict[Key, str]]:
-        return self.counts, dict(zip(self.sums, map(str, self.sums.values()), strict=True))
+    def to_builtins(self) -> tuple[dict[Key, int], str]:
+        return self.counts, " ".join(map(str, self.sums.values()))
 
     @classmethod
-    def from_builtins(cls, counts: dict[Key, int], sums: dict[Key, str]) -> Subtotals[Key]:
-        return cls(counts, dict(zip(sums, map(Decimal, sums.values()), strict=True)))
+    def from_builtins(cls, counts: dict[Key, int], sums: str) -> Subtotals[Key]:
+        return cls(counts, dict(zip(counts, map(Decimal, sums.split()), strict=False)))
 
 
 @dataclass(slots=True)
@@ -118,7 +118,7 @@ class Tally:
             _check_limits(self.group_count + len(new_keys), value_chars)
         self.total += other.total
         self.missing += other.missing
-        self.sum = add_exactly(self.sum, other.sum)
+        self.sum = sum_exactly([self.sum, other.sum])
         self.groups.add(other.groups)
         self.inner_groups.add(other.inner_groups)
         self.inner_missing.update(other.inner_missing)
@@ -185,7 +185,7 @@ def _tally_of(rows: Rows) -> Tally:
     addends = None
     if rows.addends is not None:
         addends = list(map(Decimal, cast("Sequence[str]", rows.addends)))
-        [tally.sum] = sum_each_exactly([addends])
+        tally.sum = sum_exactly(addends)
     if rows.groups is None:
         return tally
     groups = _subtotals_of(rows.groups, addends)
@@ -194,20 +194,16 @@ def _tally_of(rows: Rows) -> Tally:
         groups.move(keys, keys)
     tally.groups = cast("Subtotals[GroupKey]", groups)
     if rows.inner_groups is not None:
-        pairs = _subtotals_of(zip(rows.groups, rows.inner_groups, strict=True), addends)
-        _set_inner_groups(tally, pairs)
+        pairs = list(zip(rows.groups, rows.inner_groups, strict=True))
+        _set_inner_groups(tally, _subtotals_of(pairs, addends))
     return tally
 
 
-def _subtotals_of[Key](keys: Iterable[Key], addends: Sequence[Decimal] | None) -> Subtotals[Key]:
-    if addends is None:
-        return Subtotals(dict(Counter(keys)))
-    addends_by_key: defaultdict[Key, list[Decimal]] = defaultdict(list)
-    for key, addend in zip(keys, addends, strict=True):
-        addends_by_key[key].append(addend)
-    counts = dict(zip(addends_by_key, map(len, addends_by_key.values()), strict=True))
-    sums = dict(zip(addends_by_key, sum_each_exactly(addends_by_key.values()), strict=True))
-    return Subtotals(counts, sums)
+def _subtotals_of[Key](keys: Sequence[Key], addends: Sequence[Decimal] | None) -> Subtotals[Key]:
+    subtotals = Subtotals(dict(Counter(keys)))
+    if addends is not None:
+        add_by_key(subtotals.sums, zip(keys, addends, strict=True))
+    return subtotals
 
 
 def _set_inner_groups(tally: Tally, pairs: Subtotals[tuple[EntryGroups, EntryGroups]]) -> None:
@@ -216,13 +212,18 @@ def _set_inner_groups(tally: Tally, pairs: Subtotals[tuple[EntryGroups, EntryGro
     Raises:
         TooManyGroupsError: the combinations alone would exhaust the memory.
     """
-    for pair in [pair for pair in pairs.counts if tuple in (type(pair[0]), type(pair[1]))]:
+    with_tuples = [
+        (outer, inner)
+        for outer, inner in pairs.counts
+        if type(outer) is tuple or type(inner) is tuple
+    ]
+    for pair in with_tuples:
         keys, inner_keys = (groups if isinstance(groups, tuple) else (groups,) for groups in pair)
         if len(keys) > 1 and inner_keys:
             _check_limits(len(keys) * len(inner_keys), len(keys) * _chars_of(inner_keys))
         if not inner_keys:
             tally.inner_missing.update(dict.fromkeys(keys, pairs.counts[pair]))
-        pairs.move(pair, product(keys, inner_keys))
+        pairs.move(pair, list(product(keys, inner_keys)))
         if len(pairs.counts) > GROUPS_MAX + tally.total and tally.total > 1:
             raise TooManyGroupsError
     tally.inner_groups = cast("Subtotals[InnerKey]", pairs)

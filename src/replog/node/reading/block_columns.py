@@ -135,9 +135,7 @@ class BlockColumns:
         for start in range(0, len(unknown), CONVERTED_VALUES_PER_YIELD):
             some = unknown[start : start + CONVERTED_VALUES_PER_YIELD]
             values = self.field(path).values_at(some)
-            distinct = list(dict.fromkeys(values))
-            results = dict(zip(distinct, convert(distinct), strict=True))
-            column.add(some, list(map(results.__getitem__, values)))
+            column.add(some, _convert_each_once(values, convert))
             yield
         return column.values_at(positions)
 
@@ -166,6 +164,16 @@ class BlockColumns:
 
     def _key(self, name: Hashable) -> bytes:
         return cache_key(self._owner, self._first, name)
+
+
+def _convert_each_once[Value](
+    values: Sequence[FieldValue], convert: Callable[[Sequence[FieldValue]], Sequence[Value]]
+) -> Sequence[Value]:
+    distinct = list(set(values))
+    if 2 * len(distinct) > len(values):  # The few repeats cost less than the lookups would.
+        return convert(values)
+    results = dict(zip(distinct, convert(distinct), strict=True))
+    return list(map(results.__getitem__, values))
 
 
 def _is_full(column: Column[object]) -> bool:

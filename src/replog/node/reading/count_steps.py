@@ -10,6 +10,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from functools import cache
+from io import BytesIO
 from itertools import repeat
 from typing import Final
 
@@ -20,7 +21,7 @@ from replog.query.field_values import ABSENT
 from replog.query.groups import METADATA_NAMES, EntryGroups, Grouping
 from replog.query.topic_filter import MATCH_ALL_FILTER
 from replog.storage.format.entry_metadata import NO_METADATA, MetadataFields
-from replog.storage.format.trailers import trailers_with_topics
+from replog.storage.format.trailers import TRAILER_PREFIX, trailers_with_topics
 from replog.storage.log import Log
 from replog.storage.reading.lookup import batches_at, parse_errors_as_damage
 from replog.storage.search.search import (
@@ -40,7 +41,8 @@ FEW_ENTRIES: Final = 128
 DECODED_BYTES: Final = 128 * 1024
 """The messages in this many bytes are decoded in under 1 ms."""
 
-LONG_INTERVAL_ENTRIES: Final = 512
+LONG_INTERVALS_PER_READ: Final = 8
+LONG_INTERVAL_ENTRIES: Final = 256
 """From this many entries on, a bisection finds the end of an interval faster than a scan."""
 
 
@@ -54,22 +56,24 @@ class _Line(msgspec.Struct, frozen=True, gc=False):
 class _Metadata(msgspec.Struct, frozen=True, gc=False):
     topic: str | None = None
     by: str | None = None
-    time: str = ""
+
+
+class _Timed(msgspec.Struct, frozen=True, gc=False):
+    time: datetime
 
 
 class _Batch(msgspec.Struct, frozen=True, gc=False):
     last: int
-    time: str
+    time: datetime
 
 
 class _TrailerLine(msgspec.Struct, frozen=True, gc=False):
-    """A stored line. One that is no trailer has the default."""
-
-    batch: _Batch | None = None
+    batch: _Batch
 
 
 _decode_trailers: Final = msgspec.json.Decoder(_TrailerLine).decode_lines
 _decode_lines: Final = msgspec.json.Decoder(_Line).decode_lines
+_decode_times: Final = msgspec.json.Decoder(_Timed).decode_lines
 _decode_metadata: Final = msgspec.json.Decoder(_Metadata).decode_lines
 
 
@@ -130,31 +134,34 @@ def _intervals_of_storage(
 
     @cache
     def interval_of(entry_id: EntryId) -> int:
-        [entry] = _metadata(log, [entry_id], MetadataFields(time=True))
-        return grouping.interval_start(_to_seconds(entry.time))
+        [time_s] = _times_by_id(log, [entry_id])
+        return grouping.interval_start(int(time_s))
 
-    start = interval_of(ids[0])
-    if interval_of(ids[:LONG_INTERVAL_ENTRIES][-1]) == start:
-        is_only = interval_of(ids[-1]) == start
-        return [start] * (len(ids) if is_only else bisect_right(ids, start, key=interval_of))
-    if _are_worth_a_scan(ids):
-        times = _times_in_trailers(log, ids)
-    else:
-        times = [entry.time for entry in _metadata(log, ids, MetadataFields(time=True))]
-    distinct = dict.fromkeys(times)
-    intervals = grouping.intervals_of_times(list(map(_to_seconds, distinct)))
-    return list(map(dict(zip(distinct, intervals, strict=True)).__getitem__, times))
+    intervals: list[EntryGroups] = []
+    for _ in range(LONG_INTERVALS_PER_READ):
+        sample = ids[len(intervals) : len(intervals) + LONG_INTERVAL_ENTRIES]
+        if not sample or (start := interval_of(sample[0])) != interval_of(sample[-1]):
+            break
+        stop = bisect_right(ids, start, key=interval_of)
+        intervals += [start] * (stop - len(intervals))
+    if intervals:
+        return intervals
+    read_times = _times_in_trailers if _are_worth_a_scan(ids) else _times_by_id
+    return grouping.intervals_of_times(read_times(log, ids))
 
 
-def _times_in_trailers(log: Log, ids: Sequence[EntryId]) -> list[str]:
-    payload, _ = batches_at(log.segment_set, ids[0], SCAN_BYTES)
-    times: list[str] = []
+def _times_by_id(log: Log, ids: Sequence[EntryId]) -> list[float]:
+    lines, _ = log.metadata.lines(MATCH_ALL_FILTER, ids, MetadataFields(time=True))
+    return [entry.time.timestamp() for entry in _decode_times(lines)]
+
+
+def _times_in_trailers(log: Log, ids: Sequence[EntryId]) -> list[float]:
+    payload, end = batches_at(log.segment_set, ids[0], SCAN_BYTES)
+    trailers = [line for line in BytesIO(payload) if line.startswith(TRAILER_PREFIX)]
+    ids = list(ids[: bisect_right(ids, end.head.last_id)])  # A list is faster to search.
+    times_s: list[float] = []
     with parse_errors_as_damage(log.segment_set, ids[0]):
-        for line in _decode_trailers(payload):
-            if line.batch is not None:
-                times += [line.batch.time] * (bisect_right(ids, line.batch.last) - len(times))
-    return times
-
-
-def _to_seconds(time: str) -> int:
-    return int(datetime.fromisoformat(time).timestamp())
+        for trailer in _decode_trailers(b"".join(trailers)):
+            entry_count = bisect_right(ids, trailer.batch.last) - len(times_s)
+            times_s += [trailer.batch.time.timestamp()] * entry_count
+    return times_s

@@ -1,11 +1,13 @@
-"""A count is exact or fails when the log changes under it."""
+"""The response of a count, which is exact or fails, also when the log changes under it."""
 
 import json
 import uuid
+from types import SimpleNamespace
 
 import pytest
 
 from replog.core.types import EntryId
+from replog.storage.format.lines import encode_message, entry_line
 
 
 @pytest.fixture
@@ -47,3 +49,68 @@ def test_count_fails_if_the_log_gets_another_id(master, node, topic, monkeypatch
     change_during_count(node, monkeypatch, log_id="f" * 32)
     response = master.request("GET", f"/logs/counts?topic={topic}")
     assert response.problem()["type"] == "/problems/not-ready"
+
+
+@pytest.fixture
+def count_payments(master, node, topic, monkeypatch):
+    monkeypatch.setattr(node.topic_index, "head", SimpleNamespace(last_id=5), raising=False)
+    payments = [
+        {"shop": "1", "currency": "EUR", "amount": "10.50"},
+        {"shop": "1", "currency": "USD", "amount": 1.5},
+        {"shop": 1, "amount": -3},
+        {"shop": 1, "currency": "EUR", "amount": None},
+        {"currency": "EUR", "amount": 100},
+    ]
+    node.lines = [
+        entry_line(EntryId(entry_id), encode_message(json.dumps(payment)))
+        for entry_id, payment in enumerate(payments, 1)
+    ]
+    return lambda query: master.request("GET", f"/logs/counts?topic={topic}&{query}")
+
+
+def test_response_has_sums_and_inner_groups(count_payments):
+    body = json.loads(count_payments("field=shop&split=currency&sum=amount").body)
+    assert (body["total"], body["sum"], body["missing"], body["distinct"]) == (5, "109.00", 1, 2)
+    number, string = body["groups"]
+    assert number == {
+        "value": 1,
+        "count": 2,
+        "sum": "-3",
+        "missing": 1,
+        "distinct": 1,
+        "groups": [{"value": "EUR", "count": 1, "sum": "0"}],
+    }
+    assert string == {
+        "value": "1",
+        "count": 2,
+        "sum": "12.00",
+        "missing": 0,
+        "distinct": 2,
+        "groups": [
+            {"value": "EUR", "count": 1, "sum": "10.50"},
+            {"value": "USD", "count": 1, "sum": "1.5"},
+        ],
+    }
+
+
+def test_response_lacks_the_keys_that_were_not_asked_for(count_payments):
+    body = json.loads(count_payments("field=currency&limit=1").body)
+    assert "sum" not in body
+    assert body["groups"] == [{"value": "EUR", "count": 3}]
+
+
+def test_limit_applies_only_to_the_outer_groups(count_payments):
+    [group] = json.loads(count_payments("field=currency&split=shop&limit=1").body)["groups"]
+    assert group["groups"] == [{"value": 1, "count": 1}, {"value": "1", "count": 1}]
+
+
+def test_value_that_cannot_be_added_is_refused_with_its_id(count_payments):
+    problem = count_payments("sum=currency&from=3").problem()
+    assert (problem["status"], problem["parameter"], problem["id"]) == (400, "sum", 4)
+    assert "entry 4" in problem["detail"]
+
+
+@pytest.mark.parametrize("query", ["split=shop", "split=a[0]&field=shop", "sum=a>1", "sum="])
+def test_split_without_groups_and_a_bad_path_are_refused(count_payments, query):
+    problem = count_payments(query).problem()
+    assert (problem["status"], problem["parameter"]) == (400, query.partition("=")[0])
