@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from replog.storage.format.lines import encode_message
-from replog.storage.reading.substring import index_of
+from replog.storage.reading.substring import has_substring, index_of
 from replog.storage.search.case_folding import irregular_characters
 from replog.storage.search.escape_search import possible_escapes
 from replog.storage.search.line_patterns import line_around, lines_with_pattern
@@ -68,6 +68,8 @@ def _lines_with_bytes(lines: bytes, part: bytes) -> Iterator[bytes]:
 
 def _offsets(lines: bytes, part: bytes) -> Iterator[int]:
     """Yield the offset of the first `part` in each line that has one."""
+    if not has_substring(lines, part):
+        return
     terminated = lines + part  # `index_of` is fast only if it finds the part.
     start = 0
     while (offset := index_of(terminated, part, start)) < len(lines):
