@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections import Counter
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import batched
 from random import Random
 from types import SimpleNamespace
@@ -148,7 +149,10 @@ async def test_columns_select_the_entries_that_the_exact_matcher_does(new_log, m
         conditions = random_conditions(random)
         prefix = random.choice(["", "", "a/", "b/", "a/1"])
         first = random.choice([1, 1, random.randrange(1, len(messages))])
-        tally, _ = await log.count(per_topic, conditions, topic=f"{prefix}*", first=first)
+        count = partial(log.count, where=conditions, topic=f"{prefix}*", first=first)
+        if random.random() < 0.5:
+            await count(TOTAL)  # The next count finds the selected entries in the cache.
+        tally, _ = await count(per_topic)
         expected = {
             topic: 1
             for topic, message in zip(topics[first - 1 :], messages[first - 1 :], strict=True)
@@ -166,6 +170,18 @@ async def test_count_with_new_filters_decodes_no_message_again(new_log, decoded)
     assert decoded() == 1000
     tally, _ = await log.count(sums, where("kind=k1", "n>=500", "at<2026-03-28T23:10:00Z"))
     assert (tally.sum, decoded()) == (sum(range(502, 600, 3)), 0)
+
+
+async def test_counts_with_the_same_filters_search_once(new_log, monkeypatch):
+    log = new_log(events(1000))
+    rare = where("n=500")
+    await log.count(TOTAL, rare, name="acme")
+    scan = Mock(wraps=log.topics.scan)
+    monkeypatch.setattr(log.topics, "scan", scan)
+    tally, _ = await log.count(BY_KIND, rare, name="acme")
+    assert (tally.groups.counts, scan.called) == ({"k2": 1}, False)
+    await log.count(BY_KIND, rare, name="globex")
+    assert scan.called
 
 
 async def test_other_name_and_other_log_find_nothing_in_the_cache(new_log, decoded):

@@ -75,7 +75,7 @@ def test_entry_with_arrays_counts_once_in_each_combination():
     assert (tally.total, tally.missing, tally.sum) == (4, 1, 1111)
     assert tally.groups.sums == {"a": 111, "b": 101}
     assert tally.inner_missing == {"a": 1, "b": 1}
-    assert tally.inner_counts() == {"a": {"x": 2, "y": 1}, "b": {"x": 1, "y": 1}}
+    assert tally.inner_groups.counts == {("a", "x"): 2, ("a", "y"): 1, ("b", "x"): 1, ("b", "y"): 1}
     assert tally.inner_groups.sums["a", "x"] == Decimal(11)
 
 

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import compress, islice
+from operator import itemgetter
 from typing import Final, cast
 
 from zlib_ng import zlib_ng as zlib
@@ -17,6 +18,9 @@ from zlib_ng import zlib_ng as zlib
 from replog.query.field_values import ABSENT
 
 _INVERTED: Final = bytes.maketrans(b"\0\1", b"\1\0")
+
+_VERSION_WITHOUT_REFERENCES: Final = 2
+"""This format of `marshal` is the fastest way to measure values that are all different."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +62,7 @@ class Column[Value]:
     @cached_property
     def _shared(self) -> dict[Value, Value]:
         """Equal values are one object, which is then packed and hashed only once."""
-        values = [cast("Value", ABSENT), *self._values]
+        values = {cast("Value", ABSENT), *self._values}
         return dict(zip(values, values, strict=True))
 
     @property
@@ -84,11 +88,7 @@ class Column[Value]:
 
     def add(self, positions: Sequence[int], values: Sequence[Value]) -> None:
         """Set the values of some positions, of which there is at least one."""
-        shared = self._shared
-        earlier_count = len(shared)
-        values = list(map(shared.setdefault, values, values, strict=True))
-        if new_values := list(islice(reversed(shared), len(shared) - earlier_count)):
-            self.value_bytes += len(marshal.dumps(new_values))
+        values = self._share(values)
         self.added_count += len(values)
         stop = positions[-1] + 1
         self._values += cast("list[Value]", [ABSENT]) * (stop - len(self._known))
@@ -100,6 +100,17 @@ class Column[Value]:
         for position, value in zip(positions, values, strict=True):
             self._values[position] = value
             self._known[position] = 1
+
+    def _share(self, values: Sequence[Value]) -> Sequence[Value]:
+        """Replace each value by the equal one in `_shared`, and account for the new ones."""
+        if values[0] is ABSENT and values.count(ABSENT) == len(values):
+            return values
+        shared = self._shared
+        earlier_count = len(shared)
+        values = list(map(shared.setdefault, values, values, strict=True))
+        if new_values := list(islice(reversed(shared), len(shared) - earlier_count)):
+            self.value_bytes += len(marshal.dumps(new_values, _VERSION_WITHOUT_REFERENCES))
+        return values
 
     def values_at(self, positions: Sequence[int]) -> Sequence[Value]:
         """Return the values of known `positions`."""
@@ -113,4 +124,4 @@ def _are_consecutive(positions: Sequence[int]) -> bool:
 def _pick[Item](items: Sequence[Item], positions: Sequence[int]) -> Sequence[Item]:
     if _are_consecutive(positions):
         return items[positions[0] : positions[-1] + 1]
-    return [items[position] for position in positions]
+    return itemgetter(*positions)(items) if positions else ()

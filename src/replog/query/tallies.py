@@ -139,12 +139,14 @@ class Tally:
         added = self.add_rows(rows[:half])
         return added if added < half else half + self.add_rows(rows[half:])
 
-    def inner_counts(self) -> dict[GroupKey, dict[GroupKey, int]]:
-        """Return the counts of the inner groups of each group."""
-        counts: dict[GroupKey, dict[GroupKey, int]] = {key: {} for key in self.groups.counts}
-        for (key, inner_key), count in self.inner_groups.counts.items():
-            counts[key][inner_key] = count
-        return counts
+    def ordered_inner_keys(self) -> list[InnerKey]:
+        """Return the keys of all inner groups, in the order that `largest_first` gives values."""
+        counts = self.inner_groups.counts
+        by_text = _ordered_by_text(set(map(itemgetter(1), counts)))
+        ranks = {key: rank for rank, key in enumerate(by_text)}
+        pairs = sorted(counts, key=lambda pair: ranks[pair[1]])
+        pairs.sort(key=counts.__getitem__, reverse=True)
+        return pairs
 
     def pack(self) -> bytes:
         """A packed tally needs a tenth of the memory, and its size is known."""
@@ -168,11 +170,13 @@ class Tally:
 
 def largest_first(counts: dict[GroupKey, int]) -> list[GroupKey]:
     """Order values by their counts. Ties go by text, and then a string comes last."""
-    keys: list[GroupKey] = [key for key in counts if not isinstance(key, str)]
-    keys += [key for key in counts if isinstance(key, str)]
-    keys.sort(key=_text_of)
-    keys.sort(key=counts.__getitem__, reverse=True)
-    return keys
+    return sorted(_ordered_by_text(counts), key=counts.__getitem__, reverse=True)
+
+
+def _ordered_by_text(keys: Collection[GroupKey]) -> list[GroupKey]:
+    others = [key for key in keys if not isinstance(key, str)]
+    strings = [key for key in keys if isinstance(key, str)]
+    return sorted([*others, *strings], key=_text_of)
 
 
 def _text_of(key: GroupKey) -> str:
@@ -181,21 +185,23 @@ def _text_of(key: GroupKey) -> str:
 
 def _tally_of(rows: Rows) -> Tally:
     """Raises: TooManyGroupsError."""
-    tally = Tally(rows.count)
     addends = None
     if rows.addends is not None:
         addends = list(map(Decimal, cast("Sequence[str]", rows.addends)))
-        tally.sum = sum_exactly(addends)
     if rows.groups is None:
-        return tally
-    groups = _subtotals_of(rows.groups, addends)
+        return Tally(rows.count, sum=sum_exactly(addends or ()))
+    tally = Tally(rows.count)
+    if rows.inner_groups is None:
+        groups = _subtotals_of(rows.groups, addends)
+    else:
+        pairs = _subtotals_of(list(zip(rows.groups, rows.inner_groups, strict=True)), addends)
+        groups = _outer_subtotals(pairs)
+        _set_inner_groups(tally, pairs)
+    tally.sum = sum_exactly(groups.sums.values())
     tally.missing = groups.counts.get(ABSENT, 0)
     for keys in [keys for keys in groups.counts if type(keys) is tuple]:
         groups.move(keys, keys)
     tally.groups = cast("Subtotals[GroupKey]", groups)
-    if rows.inner_groups is not None:
-        pairs = list(zip(rows.groups, rows.inner_groups, strict=True))
-        _set_inner_groups(tally, _subtotals_of(pairs, addends))
     return tally
 
 
@@ -204,6 +210,16 @@ def _subtotals_of[Key](keys: Sequence[Key], addends: Sequence[Decimal] | None) -
     if addends is not None:
         add_by_key(subtotals.sums, zip(keys, addends, strict=True))
     return subtotals
+
+
+def _outer_subtotals(pairs: Subtotals[tuple[EntryGroups, EntryGroups]]) -> Subtotals[EntryGroups]:
+    """There are usually far fewer pairs than entries."""
+    counts: dict[EntryGroups, int] = {}
+    sums: dict[EntryGroups, Decimal] = {}
+    for (outer, _), count in pairs.counts.items():
+        counts[outer] = counts.get(outer, 0) + count
+    add_by_key(sums, zip(map(itemgetter(0), pairs.sums), pairs.sums.values(), strict=True))
+    return Subtotals(counts, sums)
 
 
 def _set_inner_groups(tally: Tally, pairs: Subtotals[tuple[EntryGroups, EntryGroups]]) -> None:

@@ -5,9 +5,10 @@ Any thread may run the work of a `BlockCount`, but only one at a time.
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import compress
+from itertools import chain, compress
 from operator import not_, or_
 from typing import Final, cast
 
@@ -63,36 +64,45 @@ class BlockCount:
     """
 
     def __init__(self, columns: BlockColumns, aggregation: Aggregation) -> None:
-        self._columns = columns
+        self.columns = columns
         self._aggregation = aggregation
         self.tally = Tally()
+        self._selected: list[Sequence[int]] = []
         self.unfit_id: EntryId | None = None
 
     def add(
-        self, ids: Sequence[EntryId], where: Sequence[FieldCondition], lines: bytes | None = None
+        self, positions: Sequence[int], where: Sequence[FieldCondition], lines: bytes | None = None
     ) -> Work[None]:
-        """Count those of `ids` that meet all of `where`, until the tally is full.
+        """Count those of `positions` that meet all of `where`, until the tally is full.
 
         Args:
-            lines: the lines of `ids`, if a search has kept them. `where` must then be empty.
+            lines: the lines of these entries, if a search has kept them. `where` must then be empty.
         """
-        positions = self._columns.positions_of(ids)
         while positions and self.unfit_id is None:
             known = yield from self._read_for_tests(positions, where)
             selected = positions[:known]
             for condition in where:
                 selected = yield from self._select(selected, condition)
+            self._selected.append(selected)
             yield from self._add_selected(selected, lines)
-            self._columns.drop_full()
+            self.columns.drop_full()
             positions = positions[known:]
 
+    def add_to_total(self, positions: Sequence[int]) -> None:
+        """Like `add` without conditions, for an aggregation that `is_only_total`."""
+        self._selected.append(positions)
+        self.tally.total += len(positions)
+
+    def selected_positions(self) -> array[int]:
+        """Return the positions of all entries that were selected so far."""
+        return array("H", list(chain.from_iterable(self._selected)))
+
     def find_rare(
-        self, ids: Sequence[EntryId], conditions: Sequence[FieldCondition]
+        self, positions: Sequence[int], conditions: Sequence[FieldCondition]
     ) -> Work[FieldCondition | None]:
-        """Return one of `conditions` that so few of `ids` seem to meet that a search is faster."""
-        positions = self._columns.positions_of(ids)
+        """Return a condition that so few entries seem to meet that a search is faster."""
         for condition in conditions:
-            if self._columns.unread(positions, _paths_of([condition])):
+            if self.columns.unread(positions, _paths_of([condition])):
                 sample = _both_ends(positions)
                 known = yield from self._read_for_tests(sample, conditions)
                 tested, spacing = sample[:known], RARE_SPACING
@@ -114,11 +124,11 @@ class BlockCount:
         be read gives all fields of the count.
         """
         tested_paths = _paths_of(where)
-        unread = self._columns.unread(positions, tested_paths)
+        unread = self.columns.unread(positions, tested_paths)
         if not unread:
             return len(positions)
         paths = list(dict.fromkeys([*tested_paths, *self._aggregation.paths]))
-        known = yield from self._columns.read_fields(unread, paths)
+        known = yield from self.columns.read_fields(unread, paths)
         return len(positions) if known == len(unread) else positions.index(unread[known])
 
     def _select(self, positions: Sequence[int], condition: FieldCondition) -> Work[Sequence[int]]:
@@ -126,7 +136,7 @@ class BlockCount:
         original = condition.original
         for part in self._in_parts(positions):
             found = yield from self._find(part, condition)
-            if original is not None and self._columns.field(original.path).has_values:
+            if original is not None and self.columns.field(original.path).has_values:
                 found_in_original = yield from self._find(part, original)
                 found = list(map(or_, found, found_in_original, strict=True))
             selected += compress(part, map(not_, found) if condition.is_negated else found)
@@ -135,11 +145,11 @@ class BlockCount:
 
     def _find(self, positions: Sequence[int], condition: FieldCondition) -> Work[Sequence[bool]]:
         """Return whether each entry has a value that passes the test of `condition`."""
-        column = self._columns.field(condition.path)
+        column = self.columns.field(condition.path)
         if (window := window_of(condition)) is None:
             return find_passing(condition, column.values_at(positions))
         scale = window.scale
-        magnitudes = yield from self._columns.converted(
+        magnitudes = yield from self.columns.converted(
             positions, condition.path, scale, scale.magnitudes_of
         )
         found = window.results(magnitudes)
@@ -152,21 +162,21 @@ class BlockCount:
 
     def _add_selected(self, positions: Sequence[int], lines: bytes | None) -> Work[None]:
         while positions:
-            known = yield from self._columns.read_fields(positions, self._aggregation.paths, lines)
+            known = yield from self.columns.read_fields(positions, self._aggregation.paths, lines)
             for part in self._in_parts(positions[:known]):
                 rows = yield from self._rows(part)
                 added = self.tally.add_rows(rows)
                 if added < len(part):
-                    self.unfit_id = self._columns.ids_of(part)[added]
+                    self.unfit_id = self.columns.ids_of(part)[added]
                     if rows.addends is not None and rows.addends[added] is None:
                         raise UnsummableError(self.unfit_id)
                     return
                 yield
-            self._columns.drop_full()
+            self.columns.drop_full()
             positions = positions[known:]
 
     def _rows(self, positions: Sequence[int]) -> Work[Rows]:
-        columns = self._columns
+        columns = self.columns
         aggregation = self._aggregation
         groups = inner_groups = addends = None
         if aggregation.grouping.has_groups:
@@ -179,7 +189,7 @@ class BlockCount:
         return Rows(len(positions), groups, inner_groups, addends)
 
     def _groups(self, positions: Sequence[int], grouping: Grouping) -> Work[Sequence[EntryGroups]]:
-        columns = self._columns
+        columns = self.columns
         if grouping.path is None:
             return (yield from columns.metadata_groups(positions, grouping))
         if grouping.per is None:
@@ -189,7 +199,7 @@ class BlockCount:
 
     def _in_parts(self, positions: Sequence[int]) -> Iterator[Sequence[int]]:
         while positions:
-            size = ENTRIES_PER_YIELD if self._columns.is_yielding() else len(positions)
+            size = ENTRIES_PER_YIELD if self.columns.is_yielding() else len(positions)
             yield positions[:size]
             positions = positions[size:]
 

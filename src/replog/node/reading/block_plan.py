@@ -16,7 +16,7 @@ from typing import Final
 from replog.core.types import EntryId, LogId
 from replog.node.reading.block_columns import BlockColumns, Work
 from replog.node.reading.block_count import SAMPLE_ENTRIES, Aggregation, BlockCount
-from replog.node.reading.count_cache import CountCache
+from replog.node.reading.count_cache import CountCache, cache_key
 from replog.node.reading.read_plan import ReadPlan, ReadSources, Selection
 from replog.query.column_filters import can_test_field_values
 from replog.query.field_conditions import FieldCondition
@@ -56,6 +56,7 @@ class BlockPlan:
         self._topics = sources.topics
         self._cache = cache
         self._query = query
+        self._selection_key = cache_key(query.log_id, query.selection)
         self._visible_id_at_start = sources.topics.visible_id
         self._search = ReadPlan(sources, query.selection)
         self._listing = ReadPlan(sources, replace(query.selection, search=None))
@@ -77,23 +78,39 @@ class BlockPlan:
         owner = self._query.log_id, self._query.selection.token_name
         columns = BlockColumns(self._topics.disk_log, self._cache, owner, start, self._is_yielding)
         block = BlockCount(columns, self._query.aggregation)
-        if await self._topics.skip_outside(self._time_ranges, first, last) <= last:
-            await self._add_entries(block, first, last)
+        key = cache_key(self._selection_key, start, first, last)
+        if not self._query.selection.is_filtered:
+            await self._add(block, range(first - start, last + 1 - start))
+        elif (selected := self._cache.selections.get(key)) is not None:
+            await self._add(block, selected.tolist())
+        elif await self._topics.skip_outside(self._time_ranges, first, last) <= last:
+            await self._select_and_add(block, first, last)
+            if block.unfit_id is None:
+                self._cache.selections.put(key, block.selected_positions())
         if columns.has_grown:
             await self._run(columns.store())
         return block.tally, block.unfit_id or EntryId(last + 1)
 
-    async def _add_entries(self, block: BlockCount, first: EntryId, last: EntryId) -> None:
+    async def _select_and_add(self, block: BlockCount, first: EntryId, last: EntryId) -> None:
         where = () if await self._is_search_faster(block, first, last) else self._where
         plan = self._listing if where else self._search
         async with aclosing(plan.steps(first, last)) as steps:
             async for ids, lines in steps:
-                if not where and self._query.aggregation.is_only_total:
-                    block.tally.total += len(ids)
-                else:
-                    await self._run(block.add(ids, where, lines))
+                await self._add(block, block.columns.positions_of(ids), where, lines)
                 if block.unfit_id is not None:
                     return
+
+    async def _add(
+        self,
+        block: BlockCount,
+        positions: Sequence[int],
+        where: Sequence[FieldCondition] = (),
+        lines: bytes | None = None,
+    ) -> None:
+        if not where and self._query.aggregation.is_only_total:
+            block.add_to_total(positions)
+        elif positions:
+            await self._run(block.add(positions, where, lines))
 
     async def _is_search_faster(self, block: BlockCount, first: EntryId, last: EntryId) -> bool:
         """A range of times is judged for each block, and a value once for the whole count."""
@@ -103,7 +120,8 @@ class BlockPlan:
             ids, _ = await anext(steps, ((), None))
         if len(ids) < SAMPLE_ENTRIES:
             return False
-        rare = await self._run(block.find_rare(ids, self._possibly_rare))
+        positions = block.columns.positions_of(ids)
+        rare = await self._run(block.find_rare(positions, self._possibly_rare))
         if rare is None:
             self._possibly_rare = [one for one in self._possibly_rare if one.requires_time]
         elif not rare.requires_time:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from array import array
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final
@@ -12,7 +13,8 @@ from replog.storage.reading.cache import SizedCache
 
 TALLY_BYTES_MAX: Final = 32 * 1024 * 1024
 COLUMN_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Columns have a limit of their own, so that they cannot evict the much smaller tallies."""
+SELECTION_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Each kind has a limit of its own, so that it cannot evict the others."""
 
 _OVERHEAD_BYTES: Final = 512
 """The memory for a key and for the objects around a value."""
@@ -39,7 +41,7 @@ class PackedTally:
 
 
 class CountCache:
-    """The tallies and columns of blocks. Any thread may use it.
+    """The tallies, the columns and the selected entries of blocks. Any thread may use it.
 
     Safety: each key has the log's id, because the committed entries of one log never change. It
     also has the token's name, so that no token can time the hits that another one causes.
@@ -48,7 +50,13 @@ class CountCache:
     def __init__(self) -> None:
         self.tallies = SizedCache[bytes, PackedTally](TALLY_BYTES_MAX, _size_of)
         self.columns = SizedCache[bytes, PackedColumn](COLUMN_BYTES_MAX, _size_of)
+        self.selections = SizedCache[bytes, array[int]](SELECTION_BYTES_MAX, _size_of_positions)
+        """The positions that filters select. The counts of a dashboard share their filters."""
 
 
 def _size_of(packed: PackedTally | PackedColumn) -> int:
     return _OVERHEAD_BYTES + packed.size_bytes
+
+
+def _size_of_positions(positions: array[int]) -> int:
+    return _OVERHEAD_BYTES + positions.itemsize * len(positions)

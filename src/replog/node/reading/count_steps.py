@@ -137,17 +137,16 @@ def _intervals_of_storage(
         [time_s] = _times_by_id(log, [entry_id])
         return grouping.interval_start(int(time_s))
 
+    if interval_of(ids[0]) != interval_of(ids[:LONG_INTERVAL_ENTRIES][-1]):
+        read_times = _times_in_trailers if _are_worth_a_scan(ids) else _times_by_id
+        return grouping.intervals_of_times(read_times(log, ids))
     intervals: list[EntryGroups] = []
     for _ in range(LONG_INTERVALS_PER_READ):
-        sample = ids[len(intervals) : len(intervals) + LONG_INTERVAL_ENTRIES]
-        if not sample or (start := interval_of(sample[0])) != interval_of(sample[-1]):
-            break
-        stop = bisect_right(ids, start, key=interval_of)
-        intervals += [start] * (stop - len(intervals))
-    if intervals:
-        return intervals
-    read_times = _times_in_trailers if _are_worth_a_scan(ids) else _times_by_id
-    return grouping.intervals_of_times(read_times(log, ids))
+        if len(intervals) < len(ids):
+            start = interval_of(ids[len(intervals)])
+            stop = bisect_right(ids, start, key=interval_of)
+            intervals += [start] * (stop - len(intervals))
+    return intervals
 
 
 def _times_by_id(log: Log, ids: Sequence[EntryId]) -> list[float]:

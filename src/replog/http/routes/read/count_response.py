@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from decimal import Decimal
+from functools import cache
 from typing import Annotated
 
 import msgspec
@@ -86,23 +87,31 @@ def _describe_groups(tally: Tally, aggregation: Aggregation, limit: int | None) 
         for key in keys
     ]
     if aggregation.split_path is not None:
-        inner_counts = tally.inner_counts()
+        inner_groups = _describe_inner_groups(tally, keys)
         for key, group in zip(keys, groups, strict=True):
-            group.groups = _describe_inner_groups(tally, key, inner_counts[key])
-            group.missing = tally.inner_missing[key]
-            group.distinct = len(group.groups)
+            group.missing = tally.inner_missing.get(key, 0)
+            group.distinct = len(inner_groups[key])
+            group.groups = inner_groups[key]
     return groups
 
 
-def _describe_inner_groups(
-    tally: Tally, outer_key: GroupKey, counts: dict[GroupKey, int]
-) -> list[InnerGroup]:
+def _describe_inner_groups(tally: Tally, keys: list[GroupKey]) -> dict[GroupKey, list[InnerGroup]]:
+    """Return the inner groups of each of `keys`."""
+    counts = tally.inner_groups.counts
     sums = tally.inner_groups.sums
-    to_json = Grouping().to_json
-    return [
-        InnerGroup(msgspec.Raw(to_json(key)), counts[key], _format(sums.get((outer_key, key))))
-        for key in largest_first(counts)
-    ]
+    groups: dict[GroupKey, list[InnerGroup]] = {key: [] for key in keys}
+
+    @cache
+    def value_of(inner_key: GroupKey) -> msgspec.Raw:
+        return msgspec.Raw(Grouping().to_json(inner_key))
+
+    for pair in tally.ordered_inner_keys():
+        key, inner_key = pair
+        if key in groups:
+            groups[key].append(
+                InnerGroup(value_of(inner_key), counts[pair], _format(sums.get(pair)))
+            )
+    return groups
 
 
 def _format(amount: Decimal | None) -> str | UnsetType:
