@@ -354,14 +354,14 @@ def appends_beside_counts(setup: Setup) -> Costs:
     """These are latencies. The baseline is the same client without counts."""
     with linked_copy(setup.directory) as copy, _prepared_node(copy, setup.checkout) as node:
 
-        def count_dashboard(numbers: Sequence[int]) -> None:
-            for number, make_filter, question in product(numbers, _FILTERS.values(), DASHBOARD):
+        def count_dashboard(number: int) -> None:
+            for make_filter, question in product((_with_name, _in_half_year), DASHBOARD):
                 _count(node, question.narrowed(make_filter(number)))
 
-        for title, numbers in (("first counts", [0]), ("counts with new filters", [1, 2])):
+        for number, title in enumerate(("first counts", "counts with new filters")):
             alone = _append_latencies_ms(node, is_done=lambda: True)
             with ThreadPoolExecutor(1) as pool:
-                counting = pool.submit(count_dashboard, numbers)
+                counting = pool.submit(count_dashboard, number)
                 beside = _append_latencies_ms(node, is_done=counting.done)
                 counting.result()
             for percent in (50, 99):

@@ -134,8 +134,7 @@ async def test_columns_select_the_entries_that_the_exact_matcher_does(new_log, m
     if seed % 2:  # Columns overflow and are evicted, and a sample chooses the search more often.
         monkeypatch.setattr(block_columns, "VALUE_BYTES_MAX", 4000)
         monkeypatch.setattr(count_cache, "COLUMN_BYTES_MAX", 20_000)
-        monkeypatch.setattr(block_count, "SAMPLE_ENTRIES", 64)
-        monkeypatch.setattr(block_plan, "SAMPLE_ENTRIES", 64)
+        monkeypatch.setattr(block_count, "RARE_SPACING", 16)
     if seed % 3 == 1:
         monkeypatch.setattr(block_count, "ENTRIES_PER_YIELD", 50)
         monkeypatch.setattr(block_plan.BlockPlan, "_is_yielding", lambda _: True)
@@ -198,6 +197,14 @@ async def test_count_decodes_only_its_own_topic_and_the_matches_of_a_rare_value(
     tally, _ = await log.count(BY_KIND, where("n=1001"))
     assert tally.groups.counts == {"k2": 1}
     assert decoded() <= block_count.SAMPLE_ENTRIES + 1
+
+
+async def test_rare_value_is_left_to_a_search_also_in_short_segments(new_log, decoded):
+    log = new_log(events(2000), segment_bytes_max=5000)
+    for number in (1001, 1002):
+        tally, _ = await log.count(TOTAL, where(f"n={number}"))
+        assert tally.total == 1
+        assert decoded() < 2 * block_count.SAMPLE_ENTRIES
 
 
 async def test_blocks_outside_a_range_of_times_are_not_decoded(new_log, decoded, monkeypatch):

@@ -20,7 +20,7 @@ def describe(value):
 @pytest.mark.parametrize(
     "paths",
     [
-        *([path] for path in ("a", "a.b", "a.b.a", "b.a.b.a.b.a", "a.0", 'q"')),
+        *([path] for path in ("a", "a.b", "a.b.a", "b.a.b.a.b.a.b.a", "a.0", 'q"')),
         ["a", "b", "@original.a", "absent"],
         ["a.a", "a.b", "b.a"],
         ["a", "a.b"],

@@ -44,14 +44,14 @@ _NON_NUMBERS: Final[dict[bytes, JsonValue]] = {
     OTHER_OBJECT: (("", None),),
 }
 
-_TYPED_KEYS_MAX: Final = 5
+_TYPES_MAX: Final = 64
 """A path can be split into dotted keys in many ways, and each of them needs a type."""
 
 _ESCAPE_IN_ORIGINAL_KEY: Final = re.compile(r"\\u00(?:40|6|72)")
 """Matches the escape of each character of `ORIGINAL_KEY`. JSON libraries rarely write those."""
 
 
-_MARKERS: Final = tuple(type("Marker", (), {}) for _ in range(40))
+_MARKERS: Final = tuple(type("Marker", (), {}) for _ in range(_TYPES_MAX))
 """The type of the values at each path of one pass. msgspec passes such values to a hook."""
 _MARKED: Final = {marker: marker() for marker in _MARKERS}
 
@@ -207,13 +207,13 @@ def _quick_values_at(
     return list(found_by_marker.values())
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=64)
 def _type_of(paths: tuple[str, ...]) -> type | None:
     """Return the type of an object with `paths`, or None, which makes msgspec refuse it."""
-    for path in paths:
-        keys = path.split(".")
-        if len(keys) > _TYPED_KEYS_MAX or any(key.isdecimal() for key in keys):
-            return None
+    type_count = sum(2 ** path.count(".") for path in paths)
+    has_index = any(key.isdecimal() for path in paths for key in path.split("."))
+    if type_count > _TYPES_MAX or has_index:
+        return None
     try:
         struct = _define_struct(dict(zip(paths, _MARKERS[: len(paths)], strict=True)))
     except ValueError:

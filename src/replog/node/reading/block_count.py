@@ -32,6 +32,9 @@ RARE_SPACING: Final = 64
 VERY_RARE_SPACING: Final = 1024
 """An index finds matches that are farther apart faster than a filled column can be tested."""
 
+DECISIVE_MATCHES: Final = SAMPLE_ENTRIES // RARE_SPACING
+"""A sample is large enough once this many matches are found, or would make it frequent."""
+
 
 @dataclass(frozen=True, slots=True)
 class Aggregation:
@@ -56,6 +59,29 @@ class Aggregation:
         return not self.grouping.has_groups and self.sum_path is None
 
 
+@dataclass(frozen=True, slots=True)
+class Frequency:
+    """The matches of a condition in a sample. A small sample is neither rare nor frequent.
+
+    Attributes:
+        break_even: with this many matches, a search would be as fast as columns.
+    """
+
+    matches: int = 0
+    break_even: float = 0
+
+    def __add__(self, other: Frequency) -> Frequency:
+        return Frequency(self.matches + other.matches, self.break_even + other.break_even)
+
+    @property
+    def is_rare(self) -> bool:
+        return self.matches < self.break_even and self.break_even >= DECISIVE_MATCHES
+
+    @property
+    def is_frequent(self) -> bool:
+        return self.matches >= max(self.break_even, DECISIVE_MATCHES)
+
+
 class BlockCount:
     """Its work raises `DamagedLogError` and `UnsummableError`.
 
@@ -76,7 +102,7 @@ class BlockCount:
         """Count those of `positions` that meet all of `where`, until the tally is full.
 
         Args:
-            lines: the lines of these entries, if a search has kept them. `where` must then be empty.
+            lines: the lines of these entries, if a search has kept them. `where` is then empty.
         """
         while positions and self.unfit_id is None:
             known = yield from self._read_for_tests(positions, where)
@@ -97,23 +123,19 @@ class BlockCount:
         """Return the positions of all entries that were selected so far."""
         return array("H", list(chain.from_iterable(self._selected)))
 
-    def find_rare(
-        self, positions: Sequence[int], conditions: Sequence[FieldCondition]
-    ) -> Work[FieldCondition | None]:
-        """Return a condition that so few entries seem to meet that a search is faster."""
-        for condition in conditions:
-            if self.columns.unread(positions, _paths_of([condition])):
-                sample = _both_ends(positions)
-                known = yield from self._read_for_tests(sample, conditions)
-                tested, spacing = sample[:known], RARE_SPACING
-            elif condition.requires_time:
-                continue
-            else:
-                tested, spacing = positions, VERY_RARE_SPACING
-            matches = yield from self._select(tested, condition)
-            if (len(matches) + 1) * spacing <= len(tested):
-                return condition
-        return None
+    def sample(
+        self, positions: Sequence[int], condition: FieldCondition, where: Sequence[FieldCondition]
+    ) -> Work[Frequency]:
+        """Find out how many of `positions` meet `condition`, which is one of `where`."""
+        if self.columns.unread(positions, _paths_of([condition])):
+            ends = _both_ends(positions)
+            known = yield from self.columns.read_fields(ends, _paths_of(where))
+            matches = yield from self._select(ends[:known], condition)
+            return Frequency(len(matches), known / RARE_SPACING)
+        if condition.requires_time:  # Comparing known times costs less than any search.
+            return Frequency()
+        matches = yield from self._select(positions, condition)
+        return Frequency(len(matches), len(positions) / VERY_RARE_SPACING)
 
     def _read_for_tests(
         self, positions: Sequence[int], where: Sequence[FieldCondition]

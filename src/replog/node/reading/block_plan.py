@@ -15,7 +15,7 @@ from typing import Final
 
 from replog.core.types import EntryId, LogId
 from replog.node.reading.block_columns import BlockColumns, Work
-from replog.node.reading.block_count import SAMPLE_ENTRIES, Aggregation, BlockCount
+from replog.node.reading.block_count import Aggregation, BlockCount, Frequency
 from replog.node.reading.count_cache import CountCache, cache_key
 from replog.node.reading.read_plan import ReadPlan, ReadSources, Selection
 from replog.query.column_filters import can_test_field_values
@@ -63,11 +63,9 @@ class BlockPlan:
         self._where = _conditions_for_columns(query.selection.search)
         """If it is empty, `_search` selects the entries of all further blocks."""
         self._time_ranges = time_ranges(self._where)
-        self._possibly_rare = [
-            condition
-            for condition in self._where
-            if requires_text(condition) or condition.requires_time
-        ]
+        self._on_times = [condition for condition in self._where if condition.requires_time]
+        self._undecided = dict.fromkeys(filter(requires_text, self._where), Frequency())
+        """The conditions on values that may still turn out to be rare, with their samples."""
 
     async def count(self, start: EntryId, first: EntryId, last: EntryId) -> tuple[Tally, EntryId]:
         """Return the tally from `first` to `last`, and the first id that does not fit into it.
@@ -113,20 +111,28 @@ class BlockPlan:
             await self._run(block.add(positions, where, lines))
 
     async def _is_search_faster(self, block: BlockCount, first: EntryId, last: EntryId) -> bool:
-        """A range of times is judged for each block, and a value once for the whole count."""
-        if not self._where or not self._possibly_rare:
+        if not self._where or not (self._undecided or self._on_times):
             return False
         async with aclosing(self._listing.steps(first, last)) as steps:
             ids, _ = await anext(steps, ((), None))
-        if len(ids) < SAMPLE_ENTRIES:
+        if not ids:
             return False
-        positions = block.columns.positions_of(ids)
-        rare = await self._run(block.find_rare(positions, self._possibly_rare))
-        if rare is None:
-            self._possibly_rare = [one for one in self._possibly_rare if one.requires_time]
-        elif not rare.requires_time:
-            self._where = ()
-        return rare is not None
+        return await self._run(self._has_rare_matches(block, block.columns.positions_of(ids)))
+
+    def _has_rare_matches(self, block: BlockCount, positions: Sequence[int]) -> Work[bool]:
+        """A value is judged once for the whole count, and a range of times for each block."""
+        for condition in list(self._undecided):
+            self._undecided[condition] += yield from block.sample(positions, condition, self._where)
+            if self._undecided[condition].is_rare:
+                self._where = ()
+                return True
+            if self._undecided[condition].is_frequent:
+                del self._undecided[condition]
+        for condition in self._on_times:
+            frequency = yield from block.sample(positions, condition, self._where)
+            if frequency.is_rare:
+                return True
+        return False
 
     def _is_yielding(self) -> bool:
         return self._topics.visible_id != self._visible_id_at_start
