@@ -212,7 +212,7 @@ async def test_blocks_outside_a_range_of_times_are_not_decoded(new_log, decoded,
     log = new_log(events(4000))
     tally, _ = await log.count(BY_KIND, where("at>=2026-03-29T00:00:00Z"))
     assert tally.total == 400
-    assert decoded() <= 1000 + 3 * block_count.SAMPLE_ENTRIES
+    assert decoded() <= 1000 + 4 * block_count.SAMPLE_ENTRIES  # One block, and a sample of each.
 
 
 async def test_values_too_long_for_a_column_are_counted(new_log):
