@@ -50,6 +50,9 @@ _TIME_KEY: Final = "@timestamp"
 ORIGINAL_KEY: Final = "@original"
 """Under this key, an import keeps the text of each cell that it has respelled."""
 
+HEADERS_KEY: Final = "_headers"
+"""Under this key, `/ingest` stores a request's headers. The request's body must not forge them."""
+
 _EQUALITY_OPERATORS: Final = frozenset({Operator.EQUAL, Operator.NOT_EQUAL})
 PREFIX_OPERATORS: Final = frozenset({Operator.PREFIX, Operator.NOT_PREFIX})
 RANGE_OPERATORS: Final = {
@@ -103,7 +106,8 @@ class FieldCondition:
         It is never negated, and its match counts like a value that passes `test`. It asks for exact
         text, because the cell "1.200" may have meant 1200, which `amount=1.2` must not find.
         """
-        if self.operator not in _EQUALITY_OPERATORS or self.path.startswith(f"{ORIGINAL_KEY}."):
+        first_key = self.path.partition(".")[0]
+        if self.operator not in _EQUALITY_OPERATORS or first_key in {ORIGINAL_KEY, HEADERS_KEY}:
             return None
         path = f"{ORIGINAL_KEY}.{self.path}"
         return FieldCondition(path, self.value, self.alternatives, exact=frozenset(self.values))

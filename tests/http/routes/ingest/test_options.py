@@ -67,6 +67,8 @@ def test_records_of_every_format_get_the_header(master, path, headers, body, exp
     [
         '{"_headers":{"x-kind":"forged"}}',
         '{"_headers.x-kind":"forged"}',
+        '{"@original":{"_headers":{"x-kind":"forged"}}}',
+        '{"@original._headers.x-kind":"forged"}',
         r'{"_he\u0061ders":{"x-kind":"forged"},"a":1,"a":2}',
         '[[{"_headers":{"x-kind":"forged"}}]]',
         json.dumps('{"_headers":{"x-kind":"forged"}}'),
