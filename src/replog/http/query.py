@@ -6,9 +6,10 @@ is refused as invalid. `api_schema.py` validates the result.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import dataclass
 from functools import lru_cache
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, quote
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,3 +44,18 @@ def decode_query(query: bytes) -> Query:
         pairs = parse_qsl(text, keep_blank_values=True, errors="replace")
         is_utf8 = False
     return Query(tuple(pairs), query.isascii(), is_utf8)
+
+
+def repeat_parameters(query: bytes, names: Container[str]) -> str:
+    """Return `&name=value` for each value that `query` has for one of `names`, for a link.
+
+    A value keeps its spelling as far as a header allows. Encoding it anew could make the query of
+    the next page longer than a node accepts.
+    """
+    parts = [part for part in query.split(b"&") if part]
+    repeated = []
+    for name, part in zip(decode_query(query).names, parts, strict=True):
+        if name in names:
+            value = quote(part.partition(b"=")[2], safe="%+=|^!*:/@$")
+            repeated.append(f"&{name}={value}")
+    return "".join(repeated)

@@ -151,7 +151,9 @@ def _refuse_wildcard(text: str, operator: str, value: str) -> None:
         return
     prefix_operator = Operator.NOT_PREFIX if is_negated else Operator.PREFIX
     advice = f"Use {prefix_operator.value} for a prefix"
-    if "*" not in (prefix := trimmed.rstrip("*")):
+    if operator == ANY_OF:  # Several prefixes in one search would all have to hold.
+        advice += ", in a separate search for each"
+    elif "*" not in (prefix := trimmed.rstrip("*")):
         written_path = text.removesuffix(operator + value)
         advice += f", as in {written_path}{prefix_operator.value}{prefix}"
     reason = f"a value has no wildcards. {advice}, or put the value in double quotes"

@@ -21,6 +21,7 @@ _AMOUNT_WITH_PLUS_PATTERN: Final = re.compile(r"\+(?:0|[1-9][0-9]*+)\.[0-9]{1,4}
 _DECIMAL_TEXT_PATTERN: Final = re.compile(r"[-+]?[0-9.]++(?:[eE][-+][0-9]++)?")
 _FORMATTED_AMOUNT_PATTERN: Final = re.compile(
     r"""
+    (?![0-9.]+\Z)  # 10.100.200.100 is more likely an address or a version.
     [-(\u2212]? (?: (?:[A-Z]{0,3}\$ | [€£¥₹] | [A-Z]{3}\s) \s? -? )?
     (?P<whole> [1-9][0-9]{0,2} (?P<separator>[,.'_\u2019\s]) (?:[0-9]{2,3}(?P=separator))* [0-9]{3}
              | [0-9]+ )

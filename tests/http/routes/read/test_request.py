@@ -194,7 +194,7 @@ def test_previous_page_link_names_the_log(query):
 def test_next_page_link_keeps_the_parameters_that_still_apply():
     request = parse_read(b"since=2026-11-22T22:10:00Z&limit=5&max_lag_ms=100&min_id=3&level=master")
     assert request.next_link("6-1f3a9c2b") == (
-        b'<logs?from=6-1f3a9c2b&limit=5&min_id=3&max_lag_ms=100&level=master>; rel="next"'
+        b'<logs?from=6-1f3a9c2b&limit=5&max_lag_ms=100&min_id=3&level=master>; rel="next"'
     )
     assert (
         parse_read(b"last=9&limit=5").next_link("6-1f3a9c2b")
@@ -384,7 +384,8 @@ def test_space_sign_or_quote_that_belongs_to_a_value_is_not_removed(text):
         *((text, "Give it once") for text in ("a|=1,a|=1,a|=2", "a>=1,a>=1", "a!=1,a!=1")),
         ("a>='2026-02-01'", "a>=2026-02-01"),
         *((text, "no wildcards") for text in ("a!=b*", "a!=*b", "a!=b*c", "a!^=b*")),
-        *((text, "as in a^=b, or") for text in ("a=b*", "a==b* ", "a|=c,a|=b*", "a^=b*", "a=b**")),
+        *((text, "as in a^=b, or") for text in ("a=b*", "a==b* ", "a^=b*", "a=b**")),
+        ("a|=c,a|=b*", "Use ^= for a prefix, in a separate search for each, or put the value in"),
         ("a=*", "as in a^=, or"),
         ("a!=b*", "as in a!^=b, or"),
         ('"a!"=b*', 'as in "a!"^=b, or'),
@@ -416,7 +417,7 @@ def test_malformed_amount_or_time_as_a_bound_is_refused_unless_quoted(bound):
 @pytest.mark.parametrize(
     ("bound", "number"),
     {
-        "12,400.00": "12400.00", "1,000": "1000", "1.200,50": "1200.50", "1.234.567": "1234567",
+        "12,400.00": "12400.00", "1,000": "1000", "1.200,50": "1200.50", "1.234.567 €": "1234567",
         "1'200.50": "1200.50", "1 200,5 €": "1200.5", "1,23,456.7": "123456.7", "0,125": "0.125",
         "-36,99": "-36.99", "$500": "500", "-$5.00": "-5.00", "(500.00)": "-500.00",
         "500.00-": "-500.00", "\u22125": "-5", "50 EUR": "50", "USD 1,000": "1000", "50%": "50",
@@ -486,6 +487,16 @@ def test_values_of_one_path_are_one_condition_on_every_page():
     assert len(request.search.where) == 16
     assert parse_read(request.next_link_query[1:].encode()).search == request.search
     assert _refused(_where(*texts, "b|=1", "b|=2"))[:2] == ("bad-parameter", "where")
+
+
+@pytest.mark.parametrize("value", ["n|=1", "s%7C%3Da+b", "a%3E%3D%C3%BC", "a^=/x:y@z"])
+def test_link_is_no_longer_than_the_conditions_of_its_request(value):
+    assert parse_read(f"&where={value}&&limit=1".encode()).next_link_query == f"&where={value}"
+
+
+def test_link_escapes_what_would_end_it():
+    request = parse_read(b'where=a>="b,c;d"')
+    assert request.next_link_query == "&where=a%3E=%22b%2Cc%3Bd%22"
 
 
 TRICKY_TEXTS = ("1.10", "1.1", '"1.10"', "", '"', '""', " a", "a", "=a", "a*", "a,b", "'a'", "null")
