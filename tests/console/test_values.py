@@ -61,7 +61,7 @@ def test_selected_field_shows_its_ten_most_frequent_values_among_the_matches(url
         ("Due Date", [["2026-03-10"], ["2026-03-10T09:00Z"] * 2, ["2026-03-10T10:00+01:00"]]),
     ],
 )
-def test_click_on_a_value_finds_exactly_as_many_entries(url, browser, key, groups):
+def test_click_on_a_value_of_one_type_finds_exactly_its_entries(url, browser, key, groups):
     topic = key[0]
     append(url, topic, [{key: value} for group in groups for value in group])
     console = Console(browser, url, fragment=f"#entries?topic={topic}&column={key}")

@@ -18,6 +18,7 @@ TEXTS = [
     "ann", '"ann"', "'ann'", " ann", "ann ", "=ann", "", '"', '""', "a,b", "a|b", "a*", "*", "s3:*",
     "1", "1.0", "1.10", "1.1", "true", "True", "null", "NaN", "a\nb", "a&b=c", "é+", "2026-06-02",
     "2026-06-02T10:00:00Z", "2026-06-02T12:00:00+02:00", str(UUID(int=1)),
+    "+5.00", "5.0",
 ]  # fmt: skip
 STORED = [*TEXTS, 1, 1.1, 0, True, False, None, ["ann", 0], {"a": 1}]
 
@@ -82,8 +83,14 @@ def test_empty_list_matches_nothing(client, kind):
     assert consume(client, f"empty-{kind.__name__}", where, "values") == []
 
 
+def test_consumer_can_switch_from_conditions_to_a_list_of_the_same_words(client):
+    client.append_many([{"v": "paid"}, {"v": "sent"}, {"v": "refunded"}], topic="switch")
+    assert consume(client, "switch", ["v|=paid", "v|=refunded"], "switch") == ["paid", "refunded"]
+    assert consume(client, "switch", {"v": ["paid", "refunded"]}, "switch") == []
+
+
 def test_set_is_sent_in_one_order():
-    assert validate_where({"v": {"b", "a", 3}}) == ('v|="a"', 'v|="b"', "v|=3")
+    assert validate_where({"v": {"b", "a", 3}}) == ("v|=3", "v|=a", "v|=b")
 
 
 def test_path_of_a_list_never_becomes_an_operator(client):

@@ -19,7 +19,7 @@ timedelta, "15m" or "7d". With a zone, it may also be a naive datetime or lack a
 type ZoneArgument = str | tzinfo
 """A name such as "Europe/Berlin", an offset such as "+08:00", a `ZoneInfo` or a `timezone`."""
 
-ZONE_FORMS = "the name of a time zone, such as Europe/Berlin, or an offset, such as +08:00"
+_ZONE_FORMS = "the name of a time zone, such as Europe/Berlin, or an offset, such as +08:00"
 
 _DATE_PATTERN = re.compile(r"\d{4}-\d\d-\d\d")
 
@@ -44,7 +44,7 @@ def load_zone(text: str | None) -> tzinfo | None:
         return None
     if (zone := parse_zone(text)) is None:
         detail = (
-            f"zone must be {ZONE_FORMS}, got {text!r}. If that name is right, install the package "
+            f"zone must be {_ZONE_FORMS}, got {text!r}. If that name is right, install the package "
             "tzdata"
         )
         raise InvalidParameterError(bad_parameter("zone", detail))
