@@ -4,6 +4,7 @@ from decimal import Decimal
 
 import pytest
 
+from replog.node.reading.count_cache import PackedTally
 from replog.query.field_values import values_at
 from replog.query.groups import GROUPS_MAX, VALUE_CHARS_MAX, Grouping, groups_of_values
 from replog.query.sums import addends_of, format_sum
@@ -48,7 +49,7 @@ def test_sum_is_exact_also_after_packing(texts, expected):
     for addend in addends_of(values_of(*texts)):
         part = Tally()
         assert part.add_rows(Rows(1, ["outer"], ["inner"], [addend])) == 1
-        tally.add(Tally.unpack(part.pack()))
+        tally.add(PackedTally.of(part, 1).unpack())
     sums = [tally.sum, tally.groups.sums["outer"], tally.inner_groups.sums["outer", "inner"]]
     assert list(map(format_sum, sums)) == [expected] * 3
 

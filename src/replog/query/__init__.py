@@ -13,6 +13,5 @@ field_values      finds the values at a few paths in many messages
 groups            the groups of a count: values, topics, authors and intervals
 sums              adds up the numbers in a field exactly
 tallies           adds up the counts and sums of groups, within limits
-columns           remembers one value for each entry of a block
 column_filters    tests the values of many entries for a condition
 """

@@ -5,7 +5,6 @@ PURE.
 
 from __future__ import annotations
 
-import marshal
 from collections import Counter
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -77,13 +76,6 @@ class Subtotals[Key]:
         if (amount := self.sums.pop(key, None)) is not None:
             add_by_key(self.sums, zip(targets, repeat(amount)))
 
-    def to_builtins(self) -> tuple[dict[Key, int], str]:
-        return self.counts, " ".join(map(str, self.sums.values()))
-
-    @classmethod
-    def from_builtins(cls, counts: dict[Key, int], sums: str) -> Subtotals[Key]:
-        return cls(counts, dict(zip(counts, map(Decimal, sums.split()), strict=False)))
-
 
 @dataclass(slots=True)
 class Tally:
@@ -147,25 +139,6 @@ class Tally:
         pairs = sorted(counts, key=lambda pair: ranks[pair[1]])
         pairs.sort(key=counts.__getitem__, reverse=True)
         return pairs
-
-    def pack(self) -> bytes:
-        """A packed tally needs a tenth of the memory, and its size is known."""
-        levels = self.groups.to_builtins(), self.inner_groups.to_builtins()
-        totals = self.total, self.missing, str(self.sum)
-        return marshal.dumps((*totals, *levels, dict(self.inner_missing)))
-
-    @classmethod
-    def unpack(cls, packed: bytes) -> Tally:
-        parts = marshal.loads(packed)  # noqa: S302 - the bytes never leave this process
-        total, missing, amount, groups, inner_groups, inner_missing = parts
-        return cls(
-            total,
-            missing,
-            Decimal(amount),
-            Subtotals.from_builtins(*groups),
-            Subtotals.from_builtins(*inner_groups),
-            Counter(inner_missing),
-        )
 
 
 def largest_first(counts: dict[GroupKey, int]) -> list[GroupKey]:

@@ -9,9 +9,9 @@ from collections.abc import Callable, Generator, Hashable, Sequence
 from typing import Final, cast
 
 from replog.core.types import EntryId
+from replog.node.reading.columns import Column
 from replog.node.reading.count_cache import CountCache, cache_key
 from replog.node.reading.count_steps import messages_in, read_groups, read_lines
-from replog.query.columns import Column
 from replog.query.field_values import FieldValue, values_at
 from replog.query.groups import EntryGroups, Grouping
 from replog.storage.log import Log

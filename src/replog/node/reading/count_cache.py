@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import marshal
 from array import array
+from collections import Counter
 from dataclasses import dataclass
+from decimal import Decimal
 from hashlib import sha256
 from typing import Final
 
 from replog.core.types import EntryId
-from replog.query.columns import PackedColumn
+from replog.node.reading.columns import PackedColumn
+from replog.query.tallies import Subtotals, Tally
 from replog.storage.reading.cache import SizedCache
 
 TALLY_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -30,14 +34,42 @@ def cache_key(*parts: object) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class PackedTally:
-    """The result of `Tally.pack` for the entries of a block before `next_id`."""
+    """The tally of a block's entries before `next_id`, in a tenth of the memory."""
 
-    tally: bytes
+    serialized: bytes
+    group_count: int
     next_id: EntryId
+
+    @classmethod
+    def of(cls, tally: Tally, next_id: EntryId) -> PackedTally:
+        totals = tally.total, tally.missing, str(tally.sum)
+        levels = _to_builtins(tally.groups), _to_builtins(tally.inner_groups)
+        serialized = marshal.dumps((*totals, *levels, dict(tally.inner_missing)))
+        return cls(serialized, tally.group_count, next_id)
 
     @property
     def size_bytes(self) -> int:
-        return len(self.tally)
+        return len(self.serialized)
+
+    def unpack(self) -> Tally:
+        parts = marshal.loads(self.serialized)  # noqa: S302 - the bytes never leave this process
+        total, missing, amount, groups, inner_groups, inner_missing = parts
+        return Tally(
+            total,
+            missing,
+            Decimal(amount),
+            _from_builtins(*groups),
+            _from_builtins(*inner_groups),
+            Counter(inner_missing),
+        )
+
+
+def _to_builtins[Key](subtotals: Subtotals[Key]) -> tuple[dict[Key, int], str]:
+    return subtotals.counts, " ".join(map(str, subtotals.sums.values()))
+
+
+def _from_builtins[Key](counts: dict[Key, int], sums: str) -> Subtotals[Key]:
+    return Subtotals(counts, dict(zip(counts, map(Decimal, sums.split()), strict=False)))
 
 
 class CountCache:

@@ -1,6 +1,6 @@
 """Remember one value for each entry of a block.
 
-PURE. An entry's position is its distance from the first id of its block. Positions ascend.
+An entry's position is its distance from the first id of its block. Positions ascend.
 """
 
 from __future__ import annotations
