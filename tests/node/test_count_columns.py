@@ -259,16 +259,26 @@ async def test_page_ends_at_the_first_own_entry_that_does_not_fit(
             await log.count(by_number, topic="own", name="acme")
 
 
-async def test_entry_with_too_many_values_gets_its_own_page_unless_they_multiply(
+async def test_entry_with_too_many_values_ends_a_page_and_is_named_by_the_next(
     new_log, monkeypatch
 ):
     monkeypatch.setattr(tallies, "GROUPS_MAX", 5)
     log = new_log(['{"n":1}', '{"n":[1,2,3,4,5,6]}', '{"n":1}'])
-    for first in (1, 2, 3):
-        _, next_id = await log.count(Aggregation(Grouping("n")), first=first, within_s=300)
-        assert next_id == first + 1
-    with pytest.raises(tallies.TooManyGroupsError):
-        await log.count(Aggregation(Grouping("n"), "n"), first=2, within_s=300)
+    by_number = Aggregation(Grouping("n"))
+    _, next_id = await log.count(by_number, within_s=300)
+    with pytest.raises(tallies.TooManyGroupsError) as caught:
+        await log.count(by_number, first=next_id, within_s=300)
+    assert caught.value.entry_id == next_id == 2
+
+
+async def test_arrays_on_both_levels_are_added_in_short_steps(new_log, monkeypatch):
+    monkeypatch.setattr(tallies, "COMBINATIONS_PER_PART", 18)
+    tally_of = Mock(wraps=tallies._tally_of)
+    monkeypatch.setattr(tallies, "_tally_of", tally_of)
+    log = new_log(['{"n":[1,2,3]}'] * 21)
+    tally, _ = await log.count(Aggregation(Grouping("n"), "n"))
+    assert list(tally.inner_groups.counts.values()) == [21] * 9
+    assert max(call.args[0].count for call in tally_of.call_args_list) == 2
 
 
 @pytest.mark.parametrize(("per", "length_s"), [("second", 1), ("minute", 60), ("hour", 3600)])

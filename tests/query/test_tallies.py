@@ -8,7 +8,7 @@ from replog.node.reading.count_cache import PackedTally
 from replog.query.field_values import values_at
 from replog.query.groups import GROUPS_MAX, VALUE_CHARS_MAX, Grouping, groups_of_values
 from replog.query.sums import addends_of, format_sum
-from replog.query.tallies import Rows, Tally, largest_first
+from replog.query.tallies import COMBINATIONS_PER_PART, Rows, Tally, largest_first
 
 
 def values_of(*texts):
@@ -94,9 +94,19 @@ def test_limit_on_groups_covers_both_levels():
     assert tally.group_count == GROUPS_MAX
 
 
-def test_single_entry_fits_unless_its_arrays_multiply():
+def test_limits_also_hold_for_a_single_entry():
     many = tuple(range(GROUPS_MAX + 1))
-    assert Tally().add_rows(Rows(2, [many, 0])) == 1
-    assert Tally().add_rows(Rows(1, ["a"], [many])) == 1
+    assert Tally().add_rows(Rows(1, [many[1:]])) == 1
+    assert Tally().add_rows(Rows(1, [many])) == 0
+    assert Tally().add_rows(Rows(1, ["a"], [many])) == 0
     assert Tally().add_rows(Rows(1, [many], [many])) == 0
     assert Tally().add_rows(Rows(1, [many[:1000]], ["x" * 100_000])) == 0
+
+
+def test_rows_whose_arrays_multiply_are_divided():
+    array = tuple(range(COMBINATIONS_PER_PART // 4))
+    groups = [("a", "b"), ("a", "b"), "a", (), ("a", "b", "c", "d"), "a"]
+    parts = list(Rows(6, groups, [array] * 6, list("123456")).in_parts())
+    assert ["".join(part.addends) for part in parts] == ["12", "345", "6"]
+    plain = Rows(30_000, ["a", (), "b"] * 10_000)
+    assert list(plain.in_parts()) == [plain]

@@ -9,16 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import tzinfo
-from typing import Final
 
 from replog.query.field_conditions import RANGE_OPERATORS, FieldCondition, JsonNumber, JsonValue
 from replog.query.field_values import FieldValue, to_json_value
 from replog.query.groups import time_of
 from replog.query.instants import SECOND
 from replog.query.numbers import parse_number
-
-_TIME_KEY: Final = "@timestamp"
-"""Under this key, Unix times in different units do not compare as their numbers do."""
 
 
 def can_test_field_values(condition: FieldCondition) -> bool:
@@ -90,7 +86,7 @@ def window_of(condition: FieldCondition) -> Window | None:
     if condition.requires_time:
         return _window_of_times(condition)
     compare = RANGE_OPERATORS.get(condition.operator)
-    if compare is None or condition.exact or condition.path.rpartition(".")[2] == _TIME_KEY:
+    if compare is None or condition.exact or condition.has_unix_times:
         return None
     if (bound := Scale().magnitude_of(condition.value)) is None:
         return None

@@ -95,6 +95,11 @@ class FieldCondition:
     def values(self) -> tuple[str, ...]:
         return (self.value, *self.alternatives)
 
+    @property
+    def has_unix_times(self) -> bool:
+        """Whether a range compares large numbers at `path` as times, whatever their units are."""
+        return self.path.rpartition(".")[2] == _TIME_KEY
+
     @cached_property
     def is_negated(self) -> bool:
         return self.operator.value.startswith("!")
@@ -216,7 +221,7 @@ class FieldCondition:
             return lambda found: type(found) is str and compare(found, bound)
         period = _period_in_number(bound, limit, self.zone or UTC)
         is_in_period = period and _period_test(_passing_period(self.operator, period))
-        has_unix_times = self.path.rpartition(".")[2] == _TIME_KEY
+        has_unix_times = self.has_unix_times
 
         def is_in_range(found: JsonValue) -> bool:
             if not isinstance(found, str):

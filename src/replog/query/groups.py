@@ -19,10 +19,7 @@ from replog.query.numbers import plain_form
 
 GROUPS_MAX: Final = 100_000
 VALUE_CHARS_MAX: Final = 8 * 1024 * 1024
-"""The limits of one tally, and so of a count's memory and of its response.
-
-A tally of a single entry may exceed them, so that one entry cannot block all later pages.
-"""
+"""The limits of one tally, and so of a count's memory and of its response."""
 
 METADATA_NAMES: Final = ("topic", "by")
 _SHORT_INTERVALS_S: Final = {"second": 1, "minute": 60, "hour": 3600}

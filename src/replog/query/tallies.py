@@ -6,13 +6,14 @@ PURE.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from itertools import filterfalse, product, repeat
+from math import prod
 from operator import itemgetter, length_hint
-from typing import cast
+from typing import Final, cast
 
 from replog.query.field_values import ABSENT
 from replog.query.groups import GROUPS_MAX, VALUE_CHARS_MAX, EntryGroups, GroupKey
@@ -21,9 +22,20 @@ from replog.query.sums import ZERO, add_by_key, sum_exactly
 type InnerKey = tuple[GroupKey, GroupKey]
 """The keys of a group and of one of its inner groups."""
 
+COMBINATIONS_PER_PART: Final = 10_000
+"""Adding this many takes a few milliseconds, in which a count cannot be interrupted."""
+
 
 class TooManyGroupsError(Exception):
-    """The groups exceed `GROUPS_MAX` or `VALUE_CHARS_MAX`."""
+    """The groups exceed `GROUPS_MAX` or `VALUE_CHARS_MAX`.
+
+    Attributes:
+        entry_id: the entry that exceeds them by itself, so that no page can hold it, or None.
+    """
+
+    def __init__(self, entry_id: int | None = None) -> None:
+        super().__init__(entry_id)
+        self.entry_id = entry_id
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +58,25 @@ class Rows:
             self.inner_groups and self.inner_groups[part],
             self.addends and self.addends[part],
         )
+
+    def in_parts(self) -> Iterator[Rows]:
+        """Divide rows with arrays, because each counts in every combination of its groups."""
+        levels = [level for level in (self.groups, self.inner_groups) if level is not None]
+        if not any(map(_has_arrays, levels)):
+            yield self
+            return
+        start = combinations = 0
+        for stop, groups in enumerate(zip(*levels, strict=True), 1):
+            combinations += prod(len(keys) or 1 for keys in groups if type(keys) is tuple)
+            if combinations >= COMBINATIONS_PER_PART or stop == self.count:
+                yield self[start:stop]
+                start = stop
+                combinations = 0
+
+
+def _has_arrays(groups: Sequence[EntryGroups]) -> bool:
+    """`ABSENT` is a tuple too, but it is false."""
+    return any(filter(tuple.__instancecheck__, groups))
 
 
 @dataclass(slots=True)
@@ -106,8 +137,7 @@ class Tally:
         new_pairs = filterfalse(self.inner_groups.counts.__contains__, other.inner_groups.counts)
         new_keys += map(itemgetter(1), new_pairs)
         value_chars = self.value_chars + _chars_of(new_keys)
-        if self.total + other.total > 1:
-            _check_limits(self.group_count + len(new_keys), value_chars)
+        _check_limits(self.group_count + len(new_keys), value_chars)
         self.total += other.total
         self.missing += other.missing
         self.sum = sum_exactly([self.sum, other.sum])
@@ -213,7 +243,7 @@ def _set_inner_groups(tally: Tally, pairs: Subtotals[tuple[EntryGroups, EntryGro
         if not inner_keys:
             tally.inner_missing.update(dict.fromkeys(keys, pairs.counts[pair]))
         pairs.move(pair, list(product(keys, inner_keys)))
-        if len(pairs.counts) > GROUPS_MAX + tally.total and tally.total > 1:
+        if len(pairs.counts) > GROUPS_MAX + tally.total:
             raise TooManyGroupsError
     tally.inner_groups = cast("Subtotals[InnerKey]", pairs)
 

@@ -187,15 +187,25 @@ class BlockCount:
             known = yield from self.columns.read_fields(positions, self._aggregation.paths, lines)
             for part in self._in_parts(positions[:known]):
                 rows = yield from self._rows(part)
-                added = self.tally.add_rows(rows)
+                added = yield from self._add_rows(rows)
                 if added < len(part):
                     self.unfit_id = self.columns.ids_of(part)[added]
                     if rows.addends is not None and rows.addends[added] is None:
                         raise UnsummableError(self.unfit_id)
                     return
-                yield
             self.columns.drop_full()
             positions = positions[known:]
+
+    def _add_rows(self, rows: Rows) -> Work[int]:
+        """Like `Tally.add_rows`, but in short steps."""
+        total = 0
+        for part in rows.in_parts():
+            added = self.tally.add_rows(part)
+            total += added
+            if added < part.count:
+                break
+            yield
+        return total
 
     def _rows(self, positions: Sequence[int]) -> Work[Rows]:
         columns = self.columns

@@ -2,11 +2,17 @@
 
 import json
 import uuid
+from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from replog.core.types import EntryId
+from replog.credentials.tokens import UNRESTRICTED
+from replog.http.auth import Access
+from replog.node.reading import block_columns
+from replog.query import tallies
 from replog.storage.format.lines import encode_message, entry_line
 
 
@@ -108,6 +114,31 @@ def test_value_that_cannot_be_added_is_refused_with_its_id(count_payments):
     problem = count_payments("sum=currency&from=3").problem()
     assert (problem["status"], problem["parameter"], problem["id"]) == (400, "sum", 4)
     assert "entry 4" in problem["detail"]
+
+
+def test_entry_that_no_page_can_hold_is_refused_with_its_id(count_payments, monkeypatch):
+    monkeypatch.setattr(tallies, "GROUPS_MAX", 1)
+    problem = count_payments("field=shop&split=currency&from=2&scan_for=9").problem()
+    assert (problem["status"], problem["parameter"], problem["id"]) == (400, "split", 2)
+
+
+def test_link_repeats_the_conditions_without_making_them_longer(count_payments, monkeypatch):
+    monkeypatch.setattr(tallies, "GROUPS_MAX", 1)
+    choices = "".join(f"&where=shop|={number}" for number in range(400))
+    response = count_payments(f"field=currency&scan_for=9{choices}")
+    assert choices in response.headers["link"]
+
+
+def test_token_names_share_no_cached_values(count_payments, monkeypatch):
+    values_at = Mock(wraps=block_columns.values_at)
+    monkeypatch.setattr(block_columns, "values_at", values_at)
+    has_decoded = []
+    for name in ("ann", "ann", "bob"):
+        monkeypatch.setattr(Access, "holder", Mock(return_value=replace(UNRESTRICTED, name=name)))
+        assert count_payments("field=currency").status == 200
+        has_decoded.append(values_at.called)
+        values_at.reset_mock()
+    assert has_decoded == [True, False, True]
 
 
 @pytest.mark.parametrize("query", ["split=shop", "split=a[0]&field=shop", "sum=a>1", "sum="])

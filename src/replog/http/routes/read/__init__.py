@@ -4,6 +4,7 @@ route          `GET /logs` and `GET /logs/{id}`; start here
 request        parses the path, query and headers of a read
 openapi        describes the reads in the OpenAPI document
 counts         `GET /logs/counts`
+count_response the body of its response
 stream         `GET /logs/stream`
 stream_format  Server-Sent Events and NDJSON
 subscribers    serves streams and long polls as entries become visible
