@@ -49,7 +49,7 @@ def decode_query(query: bytes) -> Query:
 def repeat_parameters(query: bytes, names: Container[str]) -> str:
     """Return `&name=value` for each value that `query` has for one of `names`, for a link.
 
-    A value keeps its spelling as far as a header allows. Encoding it anew could make the query of
+    A value keeps its spelling as far as a header allows. Re-encoding it could make the query of
     the next page longer than a node accepts.
     """
     parts = [part for part in query.split(b"&") if part]

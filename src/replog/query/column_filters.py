@@ -73,8 +73,10 @@ class Window:
 
     def results(self, magnitudes: Sequence[float | None]) -> list[bool | None]:
         """Return whether each value passes, or None if it must be tested."""
-        low, high = self.low, self.high
-        below, above = self.passes_below, self.passes_above
+        low = self.low
+        high = self.high
+        below = self.passes_below
+        above = self.passes_above
         return [
             None if size is None else below if size < low else above if size > high else None
             for size in magnitudes
