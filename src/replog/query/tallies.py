@@ -75,7 +75,7 @@ class Rows:
 
 
 def _has_arrays(groups: Sequence[EntryGroups]) -> bool:
-    """`ABSENT` is a tuple too, but it is false."""
+    """`ABSENT` is a tuple too, but it is false. This runs for every entry, so it stays in C."""
     return any(filter(tuple.__instancecheck__, groups))
 
 

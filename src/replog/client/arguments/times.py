@@ -43,10 +43,9 @@ def load_zone(text: str | None) -> tzinfo | None:
     if text is None:
         return None
     if (zone := parse_zone(text)) is None:
-        detail = (
-            f"zone must be {_ZONE_FORMS}, got {text!r}. If that name is right, install the package "
-            "tzdata"
-        )
+        detail = f"zone must be {_ZONE_FORMS}, got {text!r}"
+        if parse_zone("Europe/Berlin") is None:
+            detail = f"this machine has no rules for the zone {text!r}: install the package tzdata"
         raise InvalidParameterError(bad_parameter("zone", detail))
     return zone
 

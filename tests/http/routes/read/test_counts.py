@@ -5,6 +5,7 @@ import uuid
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
+from urllib.parse import quote
 
 import pytest
 
@@ -114,6 +115,13 @@ def test_value_that_cannot_be_added_is_refused_with_its_id(count_payments):
     problem = count_payments("sum=currency&from=3").problem()
     assert (problem["status"], problem["parameter"], problem["id"]) == (400, "sum", 4)
     assert "entry 4" in problem["detail"]
+
+
+def test_advised_condition_leaves_out_text_and_keeps_every_number(node, count_payments):
+    node.lines[1] = entry_line(EntryId(2), encode_message('{"amount":"n/a"}'))
+    _, condition, _ = count_payments("sum=amount").problem()["detail"].split('"')
+    body = json.loads(count_payments(f"sum=amount&where={quote(condition)}").body)
+    assert body["sum"] == "107.50"
 
 
 def test_entry_that_no_page_can_hold_is_refused_with_its_id(count_payments, monkeypatch):
