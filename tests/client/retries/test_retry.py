@@ -96,6 +96,7 @@ def test_error_hierarchy_mirrors_the_problem_types():
         UnavailableError,
         errors.InvalidNameError,  # The client raises these two without asking a node.
         errors.InvalidParameterError,
+        errors.SumError,  # It is the bad-parameter that names an entry.
     }
 
 
