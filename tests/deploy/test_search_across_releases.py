@@ -110,7 +110,7 @@ def test_stored_consumers_resume_under_the_new_rules_or_stop_with_the_cause(tmp_
                 )
                 return ids
 
-            with pytest.raises(RequestError, match="neither a number"):
+            with pytest.raises(RequestError, match="amount>=1000"):
                 consume("slip", filters.pop("slip"))
             after = {name: consume(name, where) for name, where in filters.items()}
             assert after == {
