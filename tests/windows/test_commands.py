@@ -65,10 +65,10 @@ def test_get_prints_the_same_bytes_as_on_linux(windows, client, output):
 def test_message_topic_and_condition_are_not_expanded(windows, client):
     windows.settings["SECRET"] = "hunter2"
     (windows.directory / "literal.csv").touch()
-    message = '{"a": "$SECRET%SECRET%*"}'
+    message = '{"a": "*$SECRET%SECRET%"}'
     windows.replog("append", message, "--topic", "literal")
     assert messages(client, "literal") == [message]
-    done = windows.replog("get", "--topic", "lit*", "--where", "a=$SECRET%SECRET%*", "-o", "raw")
+    done = windows.replog("get", "--topic", "lit*", "--where", "a=*$SECRET%SECRET%", "-o", "raw")
     assert done.stdout.decode() == f"{message}\n"
 
 
